@@ -177,6 +177,7 @@ groups:
         expr: >-
           time() - max by (job) (max_over_time(quorate_backup_time_seconds[7d])) > 26 * 3600
           or time() - max by (job) (quorate_backup_log_time_seconds) > 900 < 7 * 24 * 3600
+          or max by (job) (quorate_backup_problems) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:

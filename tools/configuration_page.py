@@ -67,6 +67,7 @@ TABLES: tuple[type, ...] = (
     config.Timing,
     config.Storage,
     config.Tracing,
+    config.Backups,
     eviction.Eviction,
     eviction.DatabaseEviction,
     keyspaces.Keyspace,
@@ -76,7 +77,19 @@ TABLES: tuple[type, ...] = (
     keyspaces.Site,
 )
 
-SHOWN_BELOW = ("listen", "tls", "access", "signing", "log", "limits", "timing", "storage", "tracing", "eviction")
+SHOWN_BELOW = (
+    "listen",
+    "tls",
+    "access",
+    "signing",
+    "log",
+    "limits",
+    "timing",
+    "storage",
+    "tracing",
+    "eviction",
+    "backups",
+)
 
 
 def comments_of(kind: type) -> dict[str, str]:

@@ -5,7 +5,6 @@ namespace: quorate
 resources:
   - nodes.yaml
   - network-policy.yaml
-  - backup.yaml
   # - workers.yaml
 images:
   - {name: quorate, newName: example.invalid/quorate, newTag: 0.3.0}  # where you pushed the image
@@ -22,7 +21,7 @@ secretGenerator:
       quorate-0.toml=cluster/node-1.toml, cluster/node-1.pem, cluster/node-1.key,
       quorate-1.toml=cluster/node-2.toml, cluster/node-2.pem, cluster/node-2.key,
       quorate-2.toml=cluster/node-3.toml, cluster/node-3.pem, cluster/node-3.key,
-      cluster/ca.pem]
+      cluster/ca.pem, cluster/backup-key]
   - {name: quorate-client, files: [cluster/ca.pem, cluster/password]}
-  - {name: quorate-admin, files: [cluster/ca.pem, cluster/admin-password]}
+  - {name: quorate-backup, envs: [cluster/s3]}  # the AWS_* variables
   - {name: quorate-monitor, files: [cluster/ca.pem, cluster/http-password]}

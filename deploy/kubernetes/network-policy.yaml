@@ -6,7 +6,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: quorate}
   policyTypes: [Ingress, Egress]
   ingress:
-    - ports: [{port: 7100}]
+    - ports: [{port: 7100}, {port: 6380}, {port: 7180}]  # the last two for commands in `kubectl exec`
       from: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
     - ports: [{port: 6380}]
       from:
@@ -15,6 +15,7 @@ spec:
     - ports: [{port: 7180}]
       from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   egress:  # add your collector if the nodes export traces
-    - ports: [{port: 7100}]
+    - ports: [{port: 7100}, {port: 6380}, {port: 7180}]
       to: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
+    - ports: [{port: 443}]  # backups to S3
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

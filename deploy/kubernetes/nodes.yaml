@@ -53,9 +53,12 @@ spec:
         - name: quorate
           image: quorate
           args: [serve, --log-json, --config, /etc/quorate/$(POD_NAME).toml]
-          envFrom: [{configMapRef: {name: quorate-client}}]  # for kubectl exec
+          envFrom:
+            - configMapRef: {name: quorate-client}  # for kubectl exec
+            - secretRef: {name: quorate-backup}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: QUORATE_BACKUP_KEY, value: /etc/quorate/backup-key}
           ports:
             - {name: redis, containerPort: 6380}
             - {name: peer, containerPort: 7100}
@@ -79,4 +82,4 @@ spec:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: 20Gi}}
+        resources: {requests: {storage: 20Gi}}  # a restore test needs room for a second copy of the data

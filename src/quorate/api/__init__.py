@@ -31,6 +31,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.blocking.streams import SyncEvent
     from quorate.api.blocking.workflows import SyncRun, current_step
     from quorate.api.config_file import load_config, parse_config
+    from quorate.api.encryption import KeyRing, add_key, decrypt_file, decrypted, encrypting
     from quorate.api.joining import join_snapshots, member_addresses
     from quorate.api.local_configs import write_local_configs
     from quorate.api.maintenance import examine
@@ -50,6 +51,7 @@ __all__ = [
     "AppStream",
     "BorrowedDatabase",
     "BorrowedLoop",
+    "KeyRing",
     "Location",
     "Member",
     "ObjectFile",
@@ -68,12 +70,16 @@ __all__ = [
     "SyncUpload",
     "SyncWideRows",
     "WorkerOptions",
+    "add_key",
     "connect",
     "connect_sync",
     "connection_options",
     "create_backup",
     "create_backup_sync",
     "current_step",
+    "decrypt_file",
+    "decrypted",
+    "encrypting",
     "examine",
     "join",
     "join_snapshots",

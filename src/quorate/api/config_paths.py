@@ -40,7 +40,9 @@ def with_settled_paths(config: Config, path: Path, text: str) -> Config:
         data = str(beside_target) if _has_data(beside_target) and not _has_data(Path(data)) else data
     elif data and not Path(data).is_absolute():
         data = _relative_data(data, path)
-    return replace(config, data=data, tls=replace(config.tls, **tls))
+    given = {key: getattr(config.backups, key) for key in ("repository", "key", "test_directory")}
+    backups = {key: str(directory / one) for key, one in given.items() if one and "://" not in one}
+    return replace(config, data=data, tls=replace(config.tls, **tls), backups=replace(config.backups, **backups))
 
 
 def _is_as_generated(path: Path, written: str) -> bool:

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.api.backup_process import take_backups
 from quorate.kernel.errors import ConfigError, Refused
 from quorate.runtime import Certificates, report_ready
 from quorate.server import Config, Server, changed_keys, with_reloadable
@@ -54,8 +55,11 @@ class Lifecycle:
         node.failed.add_done_callback(lambda _failed: self._stop())
         report_ready()
         following = node.env.background.keep(self._follow_certificates, "follow the certificates")
+        backups = node.env.background.keep(lambda: take_backups(node), "take backups")
         await self._is_stopping.wait()
         following.cancel()
+        backups.cancel()
+        await asyncio.wait([backups])
         if not node.failed.done():
             await node.handover.drain_quietly()
         await self._server.stop()

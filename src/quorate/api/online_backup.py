@@ -9,7 +9,9 @@ from quorate.kernel.errors import UsageError
 log = logging.getLogger("quorate.backups")
 
 
-async def create_backup(db: Database, repository: str | Path, *, keep: str | None = None, full: bool = False) -> int:
+async def create_backup(
+    db: Database, repository: str | Path, *, keep: str | None = None, full: bool = False, key: str | Path | None = None
+) -> int:
     """Add a backup of all data to a repository while the store serves; return the number of the backup.
 
     Args:
@@ -17,15 +19,18 @@ async def create_backup(db: Database, repository: str | Path, *, keep: str | Non
         repository: A directory, or s3://bucket/prefix. The event loop waits while each object is written.
         keep: Remove what is not needed to restore this much of the past, such as "7d".
         full: Share no data with earlier backups.
+        key: The key file that encrypts it, from `quorate backup key`.
     """
     from quorate.api.backups import Archiver, Repository, open_objects
+    from quorate.api.encryption import KeyRing
     from quorate.services import to_seconds
 
     executor = getattr(db, "executor", None)
     if not isinstance(executor, (LocalExecutor, RemoteExecutor)):
         raise UsageError(f"db must be the result of quorate.open, join or connect, got {type(db).__name__}")
     keep_s = None if keep is None else to_seconds(keep, "keep")
-    backup = await Archiver(executor, Repository(open_objects(str(repository))), log.info, keep_s).create(is_full=full)
+    opened = Repository(open_objects(str(repository)), KeyRing(key))
+    backup = await Archiver(executor, opened, log.info, keep_s).create(is_full=full)
     for warning in backup.warnings:
         log.warning("backup %d: %s", backup.number, warning)
     return backup.number

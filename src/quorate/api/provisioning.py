@@ -1,6 +1,6 @@
 """Writes configurations, certificates and passwords for a new cluster, and later for one more node.
 
-A node needs only `node-ID.*` and `ca.pem`, in one directory. The other files stay with the administrator.
+A node needs only `node-ID.*`, `ca.pem` and `backup-key`, in one directory. The others stay with the administrator.
 """
 
 import json
@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.api.config_file import read_text
+from quorate.api.encryption import add_key
 from quorate.doors.access import hash_password
 from quorate.env import parse_address
 from quorate.kernel.errors import UsageError
 from quorate.runtime import make_certificates
-from quorate.server import parse_toml
+from quorate.server import Backups, parse_toml
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
@@ -30,7 +31,7 @@ quorate_dir=${quorate_dir%%/*}
 Table = dict[str, Any]
 
 
-def write_cluster(directory: Path, hosts: Sequence[str], port: int) -> None:
+def write_cluster(directory: Path, hosts: Sequence[str], port: int, *, backups: str = "", keep: str = "7d") -> None:
     """Write the files for one node on each host, with `port` for Redis clients. Raise UsageError before writing."""
     _check_hosts(hosts)
     if directory.exists() and any(directory.iterdir()):
@@ -55,13 +56,29 @@ def write_cluster(directory: Path, hosts: Sequence[str], port: int) -> None:
         },
         "access": {"http_login": ["status", "registry"], "trail_key": passwords["trail-key"]},
     }
+    config["backups"] = _backups_table(directory, hosts, backups, keep)
     nodes = [_add_node(config, node, host) for node, host in enumerate(hosts, 1)]
     for own, host in zip(nodes, hosts, strict=True):
         _write_node(directory, own, host)
     for name, password in passwords.items():
         _write_secret(directory / name, password)
+    add_key(directory / "backup-key")
     _write_secret(directory / ".gitignore", "*\n")
     _write_env(directory, config)
+
+
+def _backups_table(directory: Path, hosts: Sequence[str], repository: str, keep: str) -> Table:
+    try:
+        Backups(repository, keep)
+    except ValueError as cause:
+        raise UsageError(f"backups: {cause}") from None
+    if repository and "://" not in repository:
+        if hosts[0] in _LOOPBACK:
+            path, root = Path(repository).expanduser().resolve(), directory.resolve()
+            repository = f"${{dir}}/{path.relative_to(root)}" if path.is_relative_to(root) else str(path)
+        elif not Path(repository).is_absolute():
+            raise UsageError(f"backups: give s3://… or an absolute path that all hosts share, got {repository!r}")
+    return {"repository": repository, "keep": keep, "key": "${dir}/backup-key"}
 
 
 def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
@@ -105,6 +122,8 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
     for path, config in configs.items():
         _write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
+        if repository := config.get("backups", {}).get("repository"):  # a restored cluster has another history
+            config["backups"]["repository"] = f"{repository.rstrip('/')}/restored"
         _write_config(path, config | tables)
     _write_env(directory, own[nodes[0]] | tables)
 
@@ -164,6 +183,10 @@ def _write_env(directory: Path, config: Table) -> None:
         "ADMIN_PASSWORD": f"@{here}/admin-password",
         "TRAIL_KEY": f'"$(cat {here}/trail-key)"',
     }
+    if (directory / "backup-key").exists():
+        values["BACKUP_KEY"] = f"{here}/backup-key"
+    if repository := config.get("backups", {}).get("repository"):
+        values["BACKUPS"] = here.join(part and shlex.quote(part) for part in repository.split("${dir}"))
     if http := config["listen"].get("http"):
         values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())

@@ -8,17 +8,16 @@ A full backup has the values as of one time. An incremental one has all writes s
 """
 
 import asyncio
-import os
 import struct
-import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import islice, pairwise, product
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import google_crc32c
 
+from quorate.api.encryption import created
 from quorate.client import Moment, RangeKeyspace, RangeTransaction, format_time, to_time
 from quorate.kernel import Codec, describe_binary
 from quorate.kernel.errors import (
@@ -31,7 +30,6 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
-from quorate.runtime import sync_directory
 from quorate.store import ARGUMENT_BYTES_MAX, range_calls
 
 Row: TypeAlias = tuple[bytes, int, bytes | None]
@@ -91,23 +89,6 @@ async def save_backup(
             "save a full backup of the present, or raise history_s"
         ) from cause
     return header.until
-
-
-@contextmanager
-def created(file: Path) -> Iterator[BinaryIO]:
-    """Open a new file that gets its name only when it is complete and durable."""
-    if file.exists():
-        raise UsageError(f"{file} already exists; nothing was written")
-    descriptor, unfinished = tempfile.mkstemp(".partial", file.name + ".", file.parent)
-    try:
-        with open(descriptor, "wb") as target:
-            yield target
-            target.flush()
-            os.fsync(descriptor)
-        os.replace(unfinished, file)
-    finally:
-        Path(unfinished).unlink(missing_ok=True)
-    sync_directory(file.parent)
 
 
 async def _export(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[tuple[bytes, bool]]:

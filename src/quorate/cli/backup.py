@@ -5,8 +5,8 @@ import functools
 import signal
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
@@ -16,6 +16,16 @@ import typer
 from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
+from quorate.cli.backup_copy import copy
+from quorate.cli.backup_options import (
+    TIME,
+    BackupKey,
+    Encrypt,
+    RepositoryArgument,
+    export_keys,
+    open_repository,
+    parse_time,
+)
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
 
@@ -25,11 +35,8 @@ if TYPE_CHECKING:
 
 app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; restore to a point in time.")
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
 _SCHEDULE: Final = 'an interval such as 6h, or a cron expression in UTC such as "0 3 * * *"'
 _KEEP: Final = "Remove what is not needed to restore this much of the past, such as 7d."
-_Location = Annotated[str, typer.Argument(metavar="REPOSITORY", help="A directory, or s3://bucket/prefix.")]
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -42,16 +49,17 @@ _FROM: Final = (
 @for_admin
 def _create(
     access: Access,
-    location: _Location,
+    location: RepositoryArgument,
     keep: _Keep = None,
     full: Annotated[bool, typer.Option("--full", help="Share no data with earlier backups.")] = False,
     sources: Annotated[list[Path] | None, typer.Option("--from", help=_FROM)] = None,
     partial: Annotated[bool, typer.Option("--partial", help="With --from: leave out keys that no node has.")] = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Back up all data of a running cluster, or of stopped nodes. Only the keys that changed are stored."""
     if partial and not sources:
         raise UsageError("--partial needs --from")
-    _archive(access, location, keep, lambda archiver: archiver.create(is_full=full))
+    _archive(access, open_repository(location, backup_key), keep, lambda archiver: archiver.create(is_full=full))
 
 
 @app.command("create")
@@ -65,7 +73,7 @@ def create(**values: Any) -> None:
         _create(**values)
         return
     keep_s = None if values["keep"] is None else to_seconds(values["keep"], "--keep")
-    repository, sources = _repository(values["location"]), list(map(Path, values["sources"]))
+    repository, sources = open_repository(values["location"], values["backup_key"]), list(map(Path, values["sources"]))
     backup = backups.back_up_stopped(sources, repository, echo, is_full=values["full"], is_partial=values["partial"])
     if keep_s is not None:
         repository.prune(backup.cluster.time_us - round(keep_s * 1e6))
@@ -75,65 +83,90 @@ def create(**values: Any) -> None:
 @for_admin
 def follow(
     access: Access,
-    location: _Location,
+    location: RepositoryArgument,
     every: Annotated[str, typer.Option(help=f"When to create backups: {_SCHEDULE}.")] = "6h",
     keep: _Keep = None,
     interval: Annotated[float, typer.Option(help="Seconds between two copies of the log.", min=0.1, max=60)] = 10,
+    backup_key: BackupKey = "",
 ) -> None:
     """Archive the log and create backups until stopped, so that any point in time can be restored."""
     from quorate.runtime import unblock_output
 
     unblock_output()
     next_backup = _schedule(every)
-    _archive(access, location, keep, lambda archiver: archiver.follow(next_backup, interval))
+    _archive(
+        access, open_repository(location, backup_key), keep, lambda archiver: archiver.follow(next_backup, interval)
+    )
 
 
 @app.command("list")
-def list_(location: _Location) -> None:
+def list_(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Show the backups, the times that can be restored, and the gaps."""
-    for line in _timeline(location).describe():
+    for line in _timeline(location, backup_key).describe():
         echo(line)
 
 
 @app.command()
-def search(location: _Location, word: Annotated[str, typer.Argument(help="Such as FLUSHALL, or a key.")]) -> None:
-    """Show the time and index of archived commands that contain a word (exit status 1: not found)."""
-    line = ""
-    for line in _timeline(location).search(word.encode()):
-        echo(line)
-    raise typer.Exit(0 if line else 1)
+def search(
+    location: RepositoryArgument,
+    word: Annotated[str | None, typer.Argument(help="Such as FLUSHALL, or a key.")] = None,
+    table: Annotated[str | None, typer.Option(help="Show the commits that changed this SQL table instead.")] = None,
+    database: Annotated[str, typer.Option(help="With --table: only in this database.")] = "",
+    since: Annotated[str | None, typer.Option(help=f"With --table: only in a span such as 2h, or from {TIME}.")] = None,
+    backup_key: BackupKey = "",
+) -> None:
+    """Find the archived commands with a word, or the commits that changed a table (exit status 1: not found)."""
+    from quorate.api import backups
+    from quorate.services import to_seconds
+
+    if (word is None) == (table is None) or (table is None and (database or since)):
+        raise UsageError("give the REPOSITORY and a WORD, or --table; --database and --since need --table")
+    timeline, line = _timeline(location, backup_key), ""
+    if table is None:
+        for line in timeline.search((word or "").encode()):
+            echo(line)
+        raise typer.Exit(0 if line else 1)
+    if since and since.islower():
+        since = str(max(0, round((time.time() - to_seconds(since, "--since")) * 1e6)))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
+    commits = backups.TableSearch(timeline, table, database, parse_time(since) or 0, echo)
+    asyncio.run(commits.run(functools.partial(echo, err=True)))
+    raise typer.Exit(0 if commits.found_count else 1)
 
 
 @app.command()
-def verify(location: _Location) -> None:
+def verify(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
-    problems = list(_timeline(location).problems())
+    problems = list(_timeline(location, backup_key).problems())
     echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
 
 
 @app.command()
-def prune(location: _Location, keep: Annotated[str, typer.Option(help=_KEEP)]) -> None:
+def prune(
+    location: RepositoryArgument, keep: Annotated[str, typer.Option(help=_KEEP)], backup_key: BackupKey = ""
+) -> None:
     """Remove old backups and their log. The newest backup always stays."""
     from quorate.services import to_seconds
 
     before_us = round((time.time() - to_seconds(keep, "--keep")) * 1e6)
-    echo(f"backups removed: {_repository(location).prune(before_us)}")
+    echo(f"backups removed: {open_repository(location, backup_key).prune(before_us)}")
 
 
 @app.command()
 def restore(
-    location: _Location,
+    location: RepositoryArgument,
     directory: Annotated[Path | None, typer.Option("--dir", help="Write all nodes to this new directory.")] = None,
     config: Annotated[
         list[Path] | None, typer.Option(help="TOML file of a new node; repeat for each. Default: write files to --dir.")
     ] = None,
-    before: Annotated[str | None, typer.Option(help=f"Restore the state before {_TIME}.")] = None,
+    before: Annotated[str | None, typer.Option(help=f"Restore the state before {TIME}.")] = None,
     before_index: Annotated[int | None, typer.Option(help="Restore the state before this entry of the log.")] = None,
     group: Annotated[int, typer.Option(help="The group of --before-index.")] = 1,
     backup: Annotated[int | None, typer.Option(help="Restore this backup without the log.")] = None,
     port: Annotated[int, typer.Option(help="Without --config: the first Redis port.", min=1, max=65_000)] = 6380,
     embedded: Annotated[bool, typer.Option("--embedded", help="Make --dir a store for quorate.open.")] = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.api import backups, load_config
@@ -142,8 +175,8 @@ def restore(
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
     if embedded and config:
         raise UsageError("--embedded needs --dir, and no --config")
-    timeline = _timeline(location)
-    if (before_us := _parse_time(before)) is not None:
+    timeline = _timeline(location, backup_key)
+    if (before_us := parse_time(before)) is not None:
         point = timeline.before(before_us)
     elif before_index is not None:
         point = timeline.before_index(group, before_index)
@@ -171,8 +204,9 @@ def restore(
 
 @app.command()
 def test(
-    location: _Location,
+    location: RepositoryArgument,
     every: Annotated[str | None, typer.Option(help=f"Repeat until stopped: {_SCHEDULE}.")] = None,
+    backup_key: BackupKey = "",
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
     from quorate.api import backups
@@ -183,7 +217,7 @@ def test(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     while True:
         try:
-            asyncio.run(backups.rehearse(_timeline(location), echo))
+            asyncio.run(backups.rehearse(_timeline(location, backup_key), echo))
             echo("the restore test passed")
         except (QuorateError, OSError) as cause:
             if next_test is None and isinstance(cause, OSError | UsageError | DiskError | DiskFull):
@@ -196,31 +230,56 @@ def test(
         time.sleep(max(0, next_test(time.time()) - time.time()))
 
 
+@app.command()
+def key(
+    file: Annotated[Path, typer.Argument(help="The key file.", envvar="QUORATE_BACKUP_KEY")],
+    rotate: Annotated[bool, typer.Option("--rotate", help="Add a new key, and keep the old ones for reading.")] = False,
+) -> None:
+    """Write a key file for encrypted backups and exports, or rotate its key."""
+    from quorate.api import add_key
+
+    check_paths(file)
+    if file.exists() != rotate:
+        raise UsageError(f"{file} does not exist" if rotate else f"{file} exists; --rotate adds a new key to it")
+    echo(f"the key {add_key(file)} in {file} now encrypts; copy the file to all nodes, and to a safe place")
+
+
+@app.command()
+def decrypt(
+    file: Annotated[Path, typer.Argument(help="A file that was exported with --encrypt.")],
+    plain: Annotated[Path, typer.Argument(help="The file to write; must not exist.")],
+    backup_key: BackupKey = "",
+) -> None:
+    """Decrypt an export for another program. Imports do that by themselves."""
+    from quorate.api import KeyRing, decrypt_file
+
+    check_paths(plain)
+    decrypt_file(file, plain, KeyRing(backup_key))
+
+
+app.command()(copy)
 app.command("pack")(data.save)
 app.command("merge")(data.join)
 
 
-def _repository(location: str) -> "backups.Repository":
+def _timeline(location: str, key_file: str) -> "backups.Timeline":
     from quorate.api import backups
 
-    return backups.Repository(backups.open_objects(location))
-
-
-def _timeline(location: str) -> "backups.Timeline":
-    from quorate.api import backups
-
-    return backups.Timeline(_repository(location))
+    return backups.Timeline(open_repository(location, key_file))
 
 
 def _archive(
-    access: Access, location: str, keep: str | None, work: Callable[["backups.Archiver"], Awaitable[object]]
+    access: Access,
+    repository: "backups.Repository",
+    keep: str | None,
+    work: Callable[["backups.Archiver"], Awaitable[object]],
 ) -> None:
     from quorate.api import backups, connect
     from quorate.services import to_seconds
 
     async def go(keep_s: float | None) -> None:
         async with connect(f"quorate://{access.at}", **access.login) as db:
-            await work(backups.Archiver(cast("RemoteExecutor", db.executor), _repository(location), echo, keep_s))
+            await work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s))
 
     asyncio.run(go(None if keep is None else to_seconds(keep, "--keep")))
 
@@ -240,18 +299,23 @@ def export(
     access: Access,
     keyspace: Annotated[str, typer.Argument(help="The name of a keyspace in ranges.")],
     file: Annotated[Path, typer.Argument(help="The file to write; must not exist.")],
-    as_of: Annotated[str | None, typer.Option(help=f"Save the data as of {_TIME}.")] = None,
+    as_of: Annotated[str | None, typer.Option(help=f"Save the data as of {TIME}.")] = None,
     after: Annotated[Path | None, typer.Option(help="Save only the writes after this backup.")] = None,
+    encrypt: Encrypt = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Save one keyspace in ranges to a file, completely or since another file."""
-    from quorate.api import connect, save_backup
+    from quorate.api import connect, decrypted, encrypting, save_backup
 
     async def go(time: int | None) -> int:
         async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await save_backup(db.ranges(keyspace), file, as_of=time, after=after)
+            return await save_backup(db.ranges(keyspace), plain, as_of=time, after=earlier)
 
     check_paths(file)
-    _report(f"saved {keyspace}", asyncio.run(go(_parse_time(as_of))))
+    with encrypting(file, export_keys(backup_key, encrypts=encrypt)) as plain, ExitStack() as stack:
+        earlier = after and stack.enter_context(decrypted(after, backup_key))
+        saved_at = asyncio.run(go(parse_time(as_of)))
+    _report(f"saved {keyspace}", saved_at)
 
 
 @app.command("import")
@@ -260,26 +324,19 @@ def import_(
     access: Access,
     keyspace: Annotated[str, typer.Argument(help="The name of a declared, empty keyspace in ranges.")],
     files: Annotated[list[Path], typer.Argument(help="A full backup and its increments, in any order.")],
-    until: Annotated[str | None, typer.Option(help=f"Leave out the writes after {_TIME}.")] = None,
+    until: Annotated[str | None, typer.Option(help=f"Leave out the writes after {TIME}.")] = None,
+    backup_key: BackupKey = "",
 ) -> None:
     """Write exported files to an empty keyspace of a running cluster."""
-    from quorate.api import connect, restore_backup
+    from quorate.api import connect, decrypted, restore_backup
 
     async def go(time: int | None) -> int:
         async with connect(f"quorate://{access.at}", **access.login) as db:
             return await restore_backup(db.ranges(keyspace), files, until=time)
 
-    _report(f"restored {keyspace}", asyncio.run(go(_parse_time(until))))
-
-
-def _parse_time(text: str | None) -> int | None:
-    if text is None:
-        return None
-    try:
-        moment = _EPOCH + timedelta(microseconds=int(text)) if text.isdigit() else datetime.fromisoformat(text)
-        return (moment - _EPOCH) // timedelta(microseconds=1)
-    except (TypeError, ValueError, OverflowError):
-        raise UsageError(f"expected {_TIME}, got {text!r}") from None
+    with ExitStack() as stack:
+        files = [stack.enter_context(decrypted(file, backup_key)) for file in files]
+        _report(f"restored {keyspace}", asyncio.run(go(parse_time(until))))
 
 
 def _report(what: str, time: int) -> None:

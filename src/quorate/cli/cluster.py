@@ -65,6 +65,9 @@ def status(access: Access) -> None:
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
+        newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
+        for line in filter(None, (newest.get("backups"), *newest.get("backup_problems", ()))):
+            console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
         for problem in (*info.get("failures", ()), *info.get("recent_failures", ()), *info.get("clock_problems", ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)

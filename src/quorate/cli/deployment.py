@@ -24,6 +24,10 @@ def init(
     add: Annotated[str, typer.Option(help="Write the files of one more node, on this host.")] = "",
     replace: Annotated[int | None, typer.Option(help="With --add: the id of the node that it replaces.")] = None,
     for_restore: Annotated[str, typer.Option(help="Rewrite the files for a restore to these ids, such as 1,3,4.")] = "",
+    backups: Annotated[
+        str, typer.Option(help="Where the cluster backs itself up: a directory, s3://bucket/prefix, or none.")
+    ] = "",
+    keep: Annotated[str, typer.Option(help="How much of the past the backups can restore. Default: 7d.")] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.api import rewrite_for_restore, write_cluster, write_next_node
@@ -33,6 +37,8 @@ def init(
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
+    if (backups or keep) and (add or for_restore):
+        raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
     shown = shlex.quote(str(directory))
     if for_restore:
         rewrite_for_restore(directory, ids := for_restore.split(","))
@@ -44,9 +50,16 @@ def init(
         placed = {node: add}
     else:
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
-        write_cluster(directory, names, port)
+        if not backups and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
+            question = "Where should the backups go (a directory that all nodes share, s3://bucket/prefix, or none)?"
+            backups = typer.prompt(question, None if hosts else str(directory / "backups")).strip()
+            keep = keep or (typer.prompt("How long should they be kept?", "7d") if backups != "none" else "")
+        write_cluster(directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d")
+        if backups in ("", "none"):
+            echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
+        echo(f"Keep a copy of {shown}/backup-key elsewhere: backups cannot be restored without it.")
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
-    echo(f"The files are in {shown}. A node needs only its node-ID.* and ca.pem. Start:")
+    echo(f"The files are in {shown}. A node needs only its node-ID.*, ca.pem and backup-key. Start:")
     for node, host in placed.items():
         echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
     echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))

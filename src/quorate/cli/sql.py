@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from quorate.cli.access import Access, for_clients
+from quorate.cli.backup_options import BackupKey, Encrypt
 from quorate.cli.output import echo, visible
 from quorate.kernel import BYTE_ORDER_MARK, decode_lines
 from quorate.kernel.errors import UsageError
@@ -46,6 +47,8 @@ def sql(
         bool, typer.Option("--activity", help="Show open transactions, waits, slow statements and sizes.")
     ] = False,
     ended: Annotated[str | None, typer.Option("--end", metavar="ID", help="Roll back this open transaction.")] = None,
+    encrypt: Encrypt = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
@@ -56,6 +59,8 @@ def sql(
     copies = [one for one in (source, target) if one is not None]
     if len(copies) + (script is not None or batch > 0) + activity + (ended is not None) > 1:
         raise UsageError("give only one of these: statements, --import, --export, --activity, --end")
+    if encrypt and target is None:
+        raise UsageError("--encrypt needs --export")
     if replace and not copies:
         raise UsageError("--replace needs --import or --export")
     if not keyspace and not activity:
@@ -76,7 +81,9 @@ def sql(
             return
         database = stack.enter_context(opened(db, keyspace, place, access))
         if copies:
-            copy_file(database, copies[0], imports=source is not None, replace=replace)
+            copy_file(
+                database, copies[0], imports=source is not None, replace=replace, key=backup_key, encrypts=encrypt
+            )
         else:
             if script is None:
                 refuse_file_as_input()

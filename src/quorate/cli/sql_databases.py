@@ -13,6 +13,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeR
 
 from quorate import api, sql
 from quorate.cli.access import Access
+from quorate.cli.backup_options import export_keys
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
@@ -56,18 +57,19 @@ def refuse_file_as_input() -> None:
 
 def warn_if_new(database: sql.Database) -> None:
     """Report a database that does not exist yet, because its name may be mistyped."""
-    if not _size_bytes(database):
+    if not size_bytes(database):
         echo(f"note: there is no database {database.name!r} yet; the first write creates it", err=True)
 
 
-def _size_bytes(database: sql.Database) -> int:
+def size_bytes(database: sql.Database) -> int:
+    """Return the size of a database; 0 if it does not exist."""
     size: int = database.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
     return size
 
 
-def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: bool) -> None:
+def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
     """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
-    if not imports and not _size_bytes(database):
+    if not imports and not size_bytes(database):
         raise UsageError(f"there is no database {database.name!r}; nothing was written")
     console, total, shown_tenths = Console(stderr=True), 0, 0
     columns = TextColumn("{task.description}", markup=False), BarColumn(), DownloadColumn(), TimeRemainingColumn()
@@ -83,7 +85,9 @@ def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: boo
                 echo(f"copied {done_bytes:,} of {total:,} bytes", err=True)
 
         try:
-            (sql.import_file if imports else sql.export_file)(database, path, replace=replace, progress=report)
+            keys = export_keys(key, encrypts=encrypts)
+            with api.decrypted(path, key) if imports else api.encrypting(path, keys, replaces=replace) as plain:
+                (sql.import_file if imports else sql.export_file)(database, plain, replace=replace, progress=report)
         except KeyboardInterrupt as cause:
             echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
             raise typer.Exit(130) from cause

@@ -11,6 +11,7 @@ import typer
 
 from quorate.cli.access import Access, for_clients
 from quorate.cli.arguments import check_paths
+from quorate.cli.backup_options import BackupKey, Encrypt, export_keys
 from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
@@ -78,6 +79,7 @@ def import_(
     ] = "",
     source_certificate: Annotated[str, typer.Option(help="PEM file with a client certificate for the source.")] = "",
     source_key: Annotated[str, typer.Option(help="PEM file with that certificate's key.")] = "",
+    backup_key: BackupKey = "",
 ) -> None:
     """Copy keys from Redis, Valkey, etcd or a file, and verify the result (exit status 1: keys were left out)."""
     from quorate.api import transfer
@@ -89,7 +91,7 @@ def import_(
     secrets = transfer.Secrets(source_password, source_authority, source_certificate, source_key)
     target = transfer.Target(access.at, access.login, etcd, etcd_password)
     with _reporting("each key is whole or missing; repeat the command") as report:
-        transfer.run_import(source, secrets, target, options, report, follows=follow)
+        transfer.run_import(source, secrets, target, options, report, follows=follow, key_file=backup_key)
 
 
 @for_clients
@@ -102,6 +104,8 @@ def export(
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the file if it exists.")] = False,
     etcd: _Etcd = "",
     etcd_password: _EtcdPassword = "",
+    encrypt: Encrypt = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out)."""
     from quorate.api import transfer
@@ -112,4 +116,5 @@ def export(
         raise UsageError(f"the name of the file must end in .rdb or .jsonl, got {file.name!r}; or give --format")
     target = transfer.Target(access.at, access.login, etcd, etcd_password)
     with _reporting("no file was written") as report:
-        transfer.run_export(file, target, report, is_rdb=chosen == "rdb", replaces=replace)
+        keys = export_keys(backup_key, encrypts=encrypt)
+        transfer.run_export(file, target, report, is_rdb=chosen == "rdb", replaces=replace, keys=keys)

@@ -13,6 +13,7 @@ _COMPRESSIONS: Final = {
 }
 # Offset, bytes there, description.
 _OTHERS: Final = (
+    (0, b"quorate encrypted ", "encrypted; decrypt it with `quorate backup decrypt`"),
     (0, b"PK\3\4", "compressed with zip; unpack it first, or if it is an Office document, save it as text"),
     (257, b"ustar", "a tar archive; unpack it first"),
     (0, b"SQLite format 3\0", "an SQLite database, which `quorate sql --import` reads"),

@@ -61,6 +61,9 @@ class Kind(IntEnum):
     # A request for the coordinator of an SQL database, and its reply; see `server/sql/desk.py`.
     SQL_REQUEST = 24
     SQL_REPLY = 25
+    # A subcommand of QUORATE.BACKUP, and its reply; see `server/backup_relay.py`.
+    BACKUP_REQUEST = 28
+    BACKUP_REPLY = 29
 
 
 def frame(kind: int, payload: bytes) -> bytes:

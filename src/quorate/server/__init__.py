@@ -1,8 +1,11 @@
 """A complete member of a cluster: configuration, node, Redis and HTTP ports. Runs on a real or simulated `Env`."""
 
+from quorate.server.backup_duty import BackupDuty
+from quorate.server.backup_relay import outcome_of, reply_in
 from quorate.server.config import (
     AUDIT_GROUP,
     RELOADABLE,
+    Backups,
     Config,
     Index,
     Keyspace,
@@ -73,6 +76,8 @@ __all__ = [
     "FOUNDING_FILE",
     "RELOADABLE",
     "SYSTEM_DB",
+    "BackupDuty",
+    "Backups",
     "Config",
     "EventLog",
     "Index",
@@ -124,6 +129,7 @@ __all__ = [
     "meta_at_rest",
     "naming_lines",
     "open_state",
+    "outcome_of",
     "parse",
     "parse_address",
     "parse_label",
@@ -133,6 +139,7 @@ __all__ = [
     "read_tail",
     "records_at_rest",
     "replayable",
+    "reply_in",
     "routes_of",
     "saved_ranges",
     "share_chunks",

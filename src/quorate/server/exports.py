@@ -157,6 +157,12 @@ class Exports:
                 return OK
         raise Refused("QUORATE.BACKUP is for `quorate backup`; it takes DESCRIBE, CUT, OPEN, READ, KEEP and DONE")
 
+    def keep_recent(self) -> None:
+        """Keep the newest entries, so that this node can continue the archived log if another one fails."""
+        self._used_at = self._clock.now()
+        for group, replica in self._node.replicas.items():
+            self._recent[group] = self._recent.get(group) or _Recent(replica)
+
     async def _describe(self) -> Description:
         node, config = self._node, self._node.config
         while not (history := await _barrier(node.first)):

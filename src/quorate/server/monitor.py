@@ -129,6 +129,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateDiskShort", "ticket", "The disk of this node is short of space."
     for problem in (*info.failures, *info.recent_failures):
         yield "QuorateBackgroundFailure", "ticket", f"On this node, {problem}."
+    for problem in info.backup_problems:
+        yield "QuorateBackupStale", "ticket", f"Backups: {problem}."
     for problem in info.clock_problems:
         yield "QuorateClockWrong", "ticket", f"On this node, {problem}."
     for peer in info.peers:

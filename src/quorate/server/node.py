@@ -21,6 +21,8 @@ from quorate.kernel import Codec, Duration, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
+from quorate.server.backup_duty import describe_backups
+from quorate.server.backup_relay import BackupRelay
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
 from quorate.server.early_requests import EarlyRequests
@@ -135,6 +137,8 @@ class Node:
         if not config.audit:
             self.actions[b"FINALIZE"] = self.formats.finalize
         self._administration.back_up = lambda args: self._exports.run(args)  # noqa: PLW0108  (created on first use)
+        self.backup_relay = BackupRelay(env, self.links, self._administration.back_up)
+        self.on_look.append(lambda: self._exports.keep_recent() if self.config.backups.repository else None)
 
     @property
     def context(self) -> PartContext:
@@ -545,6 +549,7 @@ class Node:
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format
         self.time.describe(info)
+        describe_backups(self.members, self.config.backups, info)
         if self._founding is not None:
             self._founding.describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)

@@ -5,7 +5,7 @@ log, and every entry that has a place in the order is applied. The result is onl
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -95,6 +95,7 @@ async def apply_tail(
     first_value_bytes_max: int | None = None,
     *,
     decided_until: float = math.inf,
+    on_applied: Callable[[Entry], None] | None = None,
 ) -> bool:
     """Apply at least one entry, and write a checkpoint. See `FirstRelease` for the limit.
 
@@ -114,6 +115,8 @@ async def apply_tail(
         while applying:
             state.element_count = 0
             applied = applying.step()
+            if applied is not None and on_applied is not None:
+                on_applied(applied.entry)
             if applied is not None and state.applied_element_count > _UNSAVED_ELEMENT_COUNT_MAX:
                 state.applied_term = applied.entry.epoch
                 await state.checkpoint()

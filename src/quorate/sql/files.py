@@ -44,7 +44,7 @@ def import_file(
         with _reading(path):
             source = _opened(stack, path)
             _check_pages(source, path)
-        _copy(dbapi.Connection(source), sql, progress)
+        copy_database(dbapi.Connection(source), sql, progress)
 
 
 def export_file(
@@ -63,7 +63,7 @@ def export_file(
         with tempfile.TemporaryDirectory(prefix=f".{target.name[:100]}.", dir=target.parent) as directory:
             partial = Path(directory, "partial")
             with closing(dbapi.Connection(apsw.Connection(str(partial)))) as copy:
-                _copy(sql, copy, progress)
+                copy_database(sql, copy, progress)
             _check_target(path, replace=replace)
             if target.exists():
                 partial.chmod(target.stat().st_mode)
@@ -215,7 +215,9 @@ def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
             sql.execute("ROLLBACK")
 
 
-def _copy(source: dbapi.Connection, target: dbapi.Connection, progress: Progress | None) -> None:
+def copy_database(source: dbapi.Connection, target: dbapi.Connection, progress: Progress | None) -> None:
+    """Make the target a copy of one snapshot of the source, in one transaction."""
+
     def report(status: int, remaining_count: int, page_count: int) -> None:
         if status in (apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED):
             raise dbapi.with_code(sqlite3.OperationalError("database is locked"), status)

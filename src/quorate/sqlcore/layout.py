@@ -79,6 +79,8 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     transactions: bytes = b""
     # The row logs of all its transactions, while a branch needs them.
     logs: list[bytes] | None = None
+    # Who has written it, for `quorate backup search`; with their tables if there are several.
+    users: dict[str, list[str]] = {}
 
 
 class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -32,6 +32,7 @@ class NewVersion:
         # For its `Record`.
         self.transactions = b""
         self.logs: list[bytes] | None = None
+        self.users: dict[str, list[str]] = {}
         self._given = changes
         self._pages = pages
         self._base = base
@@ -112,7 +113,7 @@ class NewVersion:
         layout = self._pages.layout
         wall_ms, replaced = self._pages.wall_ms(), b"".join(self._replaced)
         if part == LAST_PART:
-            record = Record(wall_ms, b"", replaced, self.transactions, self.logs)
+            record = Record(wall_ms, b"", replaced, self.transactions, self.logs, self.users)
         else:
             record = Record(wall_ms, b"".join(self._added), replaced)
         puts = {layout.record(self._sequence, self._changes.tag, part): encode(record)}

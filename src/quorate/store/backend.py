@@ -123,6 +123,10 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     has_stopped: bool = False
     # Chosen when the cluster was founded; "0" before format 4, and empty if the node is in no cluster yet.
     cluster_id: str = "0"
+    # The state of the backups in words, the newest time that they can restore, and what fails; empty without backups.
+    backups: str = ""
+    restorable_ms: int = 0
+    backup_problems: list[str] = []
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -31,8 +31,8 @@ def test_commands_variables_and_versions_are_current(files):
     text = re.sub(r"(?m)^#.*", "", "\n".join(files.values()))
     lines = re.findall(r"(?:bin/|'|&& |\|\| )quorate ([a-z].*?)(?= &&|['\"]\]|\n)", text)
     lines += [line.replace(",", "") for line in re.findall(r'\[(?:"quorate", )?("?(?:serve|health).*)\]', text)]
-    assert len(lines) == 9
-    variables = {"QUORATE_PASSWORD"}
+    assert len(lines) == 5
+    variables = {parameter.envvar for parameter in typer.main.get_command(app).commands["sql"].params}
     for line in lines:
         command, words = typer.main.get_command(app), shlex.split(line)
         while hasattr(command, "commands"):
@@ -50,7 +50,7 @@ def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
     kustomization = yaml.safe_load(files["kustomization.yaml"])
     for secret in kustomization["secretGenerator"]:
         (tmp_path / secret["name"]).mkdir()
-        for name, _, source in (entry.rpartition("=") for entry in secret["files"]):
+        for name, _, source in (entry.rpartition("=") for entry in secret.get("files", ())):
             (tmp_path / secret["name"] / (name or Path(source).name)).hardlink_to(tmp_path / source)
     *_, nodes = yaml.safe_load_all(files["nodes.yaml"])
     spec = nodes["spec"]
@@ -59,11 +59,22 @@ def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
         pod = f"{nodes['metadata']['name']}-{index}"
         config = load_config(tmp_path / "quorate-nodes" / f"{pod}.toml")
         assert config.peers[config.node] == f"{pod}.{spec['serviceName']}.{kustomization['namespace']}.svc:7100"
-        assert all(Path(file).exists() for file in config.tls.files)
+        assert all(Path(file).exists() for file in (*config.tls.files, config.backups.key))
         assert config.data == container["volumeMounts"][0]["mountPath"]
         ports = [f"0.0.0.0:{port['containerPort']}" for port in container["ports"]]
         assert ports == [config.listen.redis, config.listen.peer, config.listen.http]
         assert f"QUORATE_AT={','.join(config.redis.values())}\n" in files["kustomization.yaml"]
+
+
+def test_a_pod_reaches_all_ports_of_the_nodes_and_its_bucket(files):
+    policy = yaml.safe_load(files["network-policy.yaml"])["spec"]
+    own = {"podSelector": policy["podSelector"]}
+
+    def ports(kind, side):
+        return {port["port"] for rule in policy[kind] if own in rule.get(side, [own]) for port in rule["ports"]}
+
+    assert ports("ingress", "from") == {6380, 7100, 7180}
+    assert ports("egress", "to") == {6380, 7100, 7180, 443, 53}
 
 
 def test_probes_and_the_autoscaler_ask_for_what_the_http_port_serves(files):

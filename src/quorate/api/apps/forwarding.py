@@ -18,6 +18,7 @@ class ForwardingExecutor:
     def __init__(self, client: Client, loop: asyncio.AbstractEventLoop) -> None:
         self.env = client.executor.env
         self.rng = client.executor.rng
+        self._user = getattr(client.executor, "_user", "")
         self._client = client
         self._loop = loop
 

@@ -2,14 +2,18 @@
 
 from quorate.api.backups.archiver import Archiver
 from quorate.api.backups.objects import open_objects
+from quorate.api.backups.progress import Progress
 from quorate.api.backups.repository import Repository
-from quorate.api.backups.restore import embedded_config, local_configs, rehearse, restore
+from quorate.api.backups.restore import embedded_config, local_configs, rehearse, restore, serving
 from quorate.api.backups.stopped import back_up_stopped
+from quorate.api.backups.table_search import TableSearch
 from quorate.api.backups.timeline import Timeline
 
 __all__ = [
     "Archiver",
+    "Progress",
     "Repository",
+    "TableSearch",
     "Timeline",
     "back_up_stopped",
     "embedded_config",
@@ -17,4 +21,5 @@ __all__ = [
     "open_objects",
     "rehearse",
     "restore",
+    "serving",
 ]

@@ -1,8 +1,8 @@
 """Writes backups and the committed log of a running cluster to a repository."""
 
 import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import closing, nullcontext, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -10,7 +10,7 @@ import msgspec
 
 from quorate.api.backups.images import add_backup, readable, store_pairs
 from quorate.api.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
-from quorate.api.backups.source import Source
+from quorate.api.backups.source import Relay, Source
 from quorate.api.backups.tails import Tails
 from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Address
@@ -32,15 +32,23 @@ _RETRY_S: Final = 30.0
 
 
 class Archiver:
-    """Copies one cluster to one repository. With `keep_s`, it prunes after each backup."""
+    """Copies one cluster to one repository. With `keep_s`, it prunes after each backup.
+
+    `follow` calls `on_outcome` with "log" or "backup", and the reason if that has failed.
+    """
 
     def __init__(
         self,
-        executor: RemoteExecutor | LocalExecutor,
+        executor: RemoteExecutor | LocalExecutor | Relay,
         repository: Repository,
         report: Callable[[str], None],
         keep_s: float | None = None,
+        *,
+        on_outcome: Callable[[str, str], None] = lambda _work, _cause: None,
     ) -> None:
+        # Set while there is a backup, and the log continues it.
+        self.is_following = asyncio.Event()
+        self._on_outcome = on_outcome
         self._executor = executor
         self._repository = repository
         self._report = report
@@ -51,12 +59,28 @@ class Archiver:
         self._newest: Backup | None = None
         # Whether the archived log may have commits after its last cut.
         self._lacks_cut = True
+        # Where the log must continue the groups of the backup in progress.
+        self._begun: dict[str, Segment] = {}
+        # The archived rows that the nodes were not told about, besides the entries that tell them.
+        self._untold_count = 0
+
+    @contextmanager
+    def testing(self) -> Iterator[None]:
+        """Prune nothing during a restore test, and tell the nodes soon after it."""
+        keep_s, self._keep_s = self._keep_s, None
+        try:
+            yield
+        finally:
+            self._keep_s, self._untold_count = keep_s, 1
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
         async with self._lock:
             with closing(self._source):
-                backup = self._newest = await self._create(is_full=is_full)
+                try:
+                    backup = self._newest = await self._create(is_full=is_full)
+                finally:
+                    self._begun = {}
                 self._report(str(backup))
                 await self._publish(self._source, "backup", backup.cluster.time_us)
         if self._keep_s is not None:
@@ -89,7 +113,7 @@ class Archiver:
         async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
             image = _image_of(part, 0, view := await source.open(at, part, *position))
             if is_group(part):
-                tails.images[part] = image
+                tails.images[part], self._begun[part] = image, _start(image)
             return await self._fill(number, parents, image, at, view)
 
         async with tails.kept() if cluster.needs_cut else nullcontext():
@@ -150,11 +174,13 @@ class Archiver:
         """
         with closing(self._log_source):
             self._repository.claim(await self._log_source.describe())
-            newest = readable(self._repository, self._repository.highest("backups"), self._report)
-            self._newest = newest or await self.create()
-            self._report(f"archiving the log every {interval_s:g} s")
-            tasks = [asyncio.create_task(work) for work in (self._archive(interval_s), self._schedule(next_backup))]
+            self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
+            tasks = [asyncio.create_task(self._archive(interval_s))]
             try:
+                if self._newest is None:
+                    await self.create()
+                self._report(f"archiving the log every {interval_s:g} s")
+                tasks.append(asyncio.create_task(self._schedule(next_backup)))
                 await asyncio.gather(*tasks)
             finally:
                 for task in tasks:
@@ -163,32 +189,49 @@ class Archiver:
     async def _schedule(self, next_backup: Callable[[float], float]) -> None:
         while True:
             await asyncio.sleep(1)
-            due_s = next_backup(self._newest.cluster.time_us / 1e6) if self._newest else 0
+            newest, key = self._newest, self._repository.keys.current
+            due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
             if due_s <= self._executor.env.clock.wall_ns() / 1e9:
                 try:
                     self._source.addresses = list(self._log_source.addresses)
                     await self.create()
                 except (OperationError, Corrupt, OSError) as cause:
                     self._report(f"warning: {cause}; the next attempt is in {_RETRY_S:g} s")
+                    self._on_outcome("backup", str(cause))
                     await asyncio.sleep(_RETRY_S)
+                    continue
+            self._on_outcome("backup", "")
 
     async def _archive(self, interval_s: float) -> None:
         source, heads, published_us = self._log_source, self._ends(), 0
         while True:
             try:
                 self._repository.claim(cluster := await source.describe())
-                if await self._poll(cluster, heads) and abs(cluster.time_us - published_us) > _REPORT_INTERVAL_US:
-                    await self._publish(source, "backup_log", published_us := cluster.time_us)
+                if await self._poll(cluster, heads):
+                    self.is_following.set()
+                    if self._untold_count > 0 or abs(cluster.time_us - published_us) > _REPORT_INTERVAL_US:
+                        self._untold_count = -1
+                        await self._publish(source, "backup_log", published_us := cluster.time_us)
+                else:
+                    self.is_following.clear()
+                self._on_outcome("log", "")
             except Fenced:
                 raise
             except (OperationError, OSError) as cause:
                 self._report(f"warning: the log is not being archived: {cause}")
+                self._on_outcome("log", str(cause))
             await asyncio.sleep(interval_s)
 
     async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
         """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""
+        if self._newest and self._repository.highest("backups") < self._newest.number:
+            self._report("warning: backups were removed from the repository, or it is no longer mounted")
+            self._newest = None
+            heads.clear()
         if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
             self._newest = None
+            # Otherwise the log of a busy cluster would have its next gap before a long backup ends.
+            await self._extend(list(self._begun.values()), heads)
             return False
         starts = _starts(self._newest)
         groups = [start for start in starts.values() if is_group(start.part)]
@@ -235,13 +278,17 @@ class Archiver:
         self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
         if not head.row_count and head != segment:
             self._repository.objects.delete(str(head))
+        self._untold_count += len(rows)
         return segment
 
 
 def _starts(backup: Backup | None) -> dict[str, Segment]:
     """Return an empty segment at the position of each image."""
-    images = backup.logged if backup else []
-    return {one.part: Segment(one.position, one.time_us, one.position, one.checksum, 0, one.part) for one in images}
+    return {one.part: _start(one) for one in (backup.logged if backup else [])}
+
+
+def _start(image: Image) -> Segment:
+    return Segment(image.position, image.time_us, image.position, image.checksum, 0, image.part)
 
 
 def _image_of(part: str, node: int, view: exports.Opened) -> Image:

@@ -1,7 +1,7 @@
 """Founds a new cluster on saved data.
 
-Groups and leaderless keyspaces are written to the state files. Then all nodes run in this process, on loopback, to
-receive the keyspaces in ranges and to show that they hold what was written.
+Groups are written to the state files. Then all nodes run in this process, on loopback, to receive the keyspaces in
+ranges and to show that they hold what was written. Leaderless cells come last, because a node would load all of them.
 """
 
 import asyncio
@@ -9,16 +9,18 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
+from itertools import islice, product
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.api.asynchronous import Member
+from quorate.api.backups.progress import Progress
 from quorate.api.backups.repository import Digest, Pair
+from quorate.api.backups.scratch import DiskMap
 from quorate.api.process import serve_real
 from quorate.api.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
 from quorate.client import RangeKeyspace
 from quorate.kernel.errors import ConfigError, Corrupt, HistoryCollected, Unreachable, UsageError
-from quorate.protocols.leaderless import Stored, rule_named
 from quorate.protocols.transactions import EXPIRING, RESERVED
 from quorate.runtime import free_address, lock_directory, sync_directory, worker
 from quorate.server import (
@@ -32,9 +34,7 @@ from quorate.server import (
     found_keyspace,
     founding_mark,
     group_of,
-    load_merges,
     open_state,
-    records_at_rest,
 )
 from quorate.storage import Base, LMDBBase, restore_chunks
 from quorate.store import KeyValueStore, etcd, is_lasting, page_audit, prefix_end, range_calls
@@ -55,6 +55,7 @@ class Contents(NamedTuple):
     leaderless: Mapping[str, Joined]
     # The sorted pairs of each keyspace in ranges. They are read after the groups.
     ranges: Mapping[str, Iterable[Pair]]
+    progress: Progress = Progress()
 
 
 async def found_cluster(
@@ -73,33 +74,38 @@ async def found_cluster(
     """
     with _staged(configs) as staged:
         for number, load in enumerate(contents.groups, 1):
-            await _found_group(number, load, staged, floor)
+            await _found_group(number, load, staged, floor, contents.progress)
         for config in staged:
             lock_directory(Path(config.data), node=config.node_id, cluster=config.cluster).close()
-            await _found_keyspaces(config, contents.leaderless)
+            await _found_keyspaces(config, dict.fromkeys(contents.leaderless, ()))
             prepare(config)
-        return await _run(contents, staged) if is_tested or contents.ranges else {}
+        counts = await _run(contents, staged) if is_tested or contents.ranges else {}
+        for config, (name, one) in product(staged, contents.leaderless.items()):
+            step = f"writing keyspace.{name} to node {config.node}"
+            cells = contents.progress.each(step, one.cells.items(), len(one.cells), "keys")
+            await _found_keyspaces(config, {name: cells})
+        return counts
 
 
 async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
     holder, digests = next(config for config in configs if not is_witness(config)), []
     for number in range(1, holder.group_count + 1):
         with closing(_open_group(holder, number)) as base:
-            digests.append(_group_digest(base))
+            digests.append(_group_digest(base, contents.progress))
     async with AsyncExitStack() as stack:
         members = [await stack.enter_async_context(Member(await serve_real(config))) for config in configs]
         member = members[configs.index(holder)]
         await _wait_until_founded(member)
         await _wait_until_served(members)
         counts = {
-            name: await _fill_ranges(member, f"keyspace.{name}", one) if _has_its_keys(member, name) else 0
+            name: await _fill_ranges(member, f"keyspace.{name}", one, contents.progress)
+            if _has_its_keys(member, name)
+            else 0
             for name, one in contents.ranges.items()
         }
         for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
             await replica.checkpoint()
-            require_equal(f"group.{replica.group_id}", _group_digest(replica.base), digest)
-        for name, one in contents.leaderless.items():
-            await _check_cells(members, name, one)
+            require_equal(f"group.{replica.group_id}", _group_digest(replica.base, contents.progress), digest)
     return counts
 
 
@@ -125,7 +131,7 @@ def is_witness(config: Config) -> bool:
     return config.node_id in config.node_ids[::-1][: config.design.promises(config.node_ids).witness_count]
 
 
-async def _found_keyspaces(config: Config, joined: Mapping[str, Joined]) -> None:
+async def _found_keyspaces(config: Config, joined: Mapping[str, Iterable[Pair]]) -> None:
     """Write one node's share of each leaderless keyspace."""
     for name, one in joined.items():
         keyspace = config.keyspaces[name]
@@ -186,7 +192,7 @@ def _open_group(config: Config, number: int) -> LMDBBase:
     return LMDBBase(Path(config.data, "state", f"group-{number}"), worker("restore"))
 
 
-async def _found_group(number: int, load: LoadGroup, configs: list[Config], floor: int) -> None:
+async def _found_group(number: int, load: LoadGroup, configs: list[Config], floor: int, progress: Progress) -> None:
     first = next(config for config in configs if not is_witness(config))
     with closing(_open_group(first, number)) as base:
         # The members come from the new configurations, not from the old cluster.
@@ -194,17 +200,19 @@ async def _found_group(number: int, load: LoadGroup, configs: list[Config], floo
         for config in (one for one in configs if one is not first):
             with closing(_open_group(config, number)) as copy, closing(base.snapshot()) as source:
                 if not is_witness(config):
-                    await restore_chunks(copy, source.chunks(CHUNK_BYTES))
+                    step = f"copying group.{number} to node {config.node}"
+                    await restore_chunks(copy, progress.each(step, source.chunks(CHUNK_BYTES), 0, "MiB"))
 
 
-def _group_digest(base: Base) -> Digest:
+def _group_digest(base: Base, progress: Progress | None = None) -> Digest:
     """Return the digest of the keys that a node without clients does not change."""
     digest, state = Digest(), open_state(base)
-    for pair in base.scan(b"", bytes([SYSTEM_DB])):
+    for pair in (progress or Progress()).each("checking", base.scan(b"", bytes([SYSTEM_DB])), state.key_count, "keys"):
         if is_lasting(pair[1]):
             digest.add(pair)
             for page in page_audit.pages_of(state, pair[1]):
                 digest.add(page)
+                state.cache.trim()
     history = etcd.History(state.spaces[SYSTEM_DB])
     for pair in base.scan(_ETCD_KEYS, prefix_end(_ETCD_KEYS)):
         if (version := history.get(pair[0].removeprefix(_ETCD_KEYS))) and not version.lease:
@@ -241,11 +249,11 @@ def _has_its_keys(member: Member, name: str) -> bool:
     return False
 
 
-async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
+async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair], progress: Progress) -> int:
     keyspace, written, found = member.ranges(part.removeprefix("keyspace.")), Digest(), Digest()
     rows, size_bytes, count = list[Row](), 0, 0
     is_marked = needs_unmark = False
-    heads = list[Row]()
+    heads = DiskMap()
     for key, value in pairs:
         is_page_row = range_calls.rows.is_page_row(key)
         if is_page_row and not is_marked:  # so that no page is removed before the digests are compared
@@ -253,7 +261,10 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
             needs_unmark = True
         is_marked = is_marked or is_page_row or key == MARKER
         count += not is_page_row
-        (heads if range_calls.rows.is_paged(value) else rows).append((key, 0, value))
+        if range_calls.rows.is_paged(value):
+            heads[key] = value
+        else:
+            rows.append((key, 0, value))
         if _is_compared(key, value):
             written.add((key, value))
         if (size_bytes := size_bytes + len(key) + len(value)) > _BATCH_BYTES or len(rows) == BLOCK_ROW_COUNT:
@@ -261,9 +272,11 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair]) -> int:
             rows, size_bytes = [], 0
     await write_rows(keyspace, rows)
     # A reader gets the pages as of the last commit in the range of their head, so the heads must come later.
-    for start in range(0, len(heads), BLOCK_ROW_COUNT):
-        await write_rows(keyspace, heads[start : start + BLOCK_ROW_COUNT])
+    waiting, checked_count = iter(heads.items()), 0
+    while rows := [(key, 0, value) for key, value in islice(waiting, BLOCK_ROW_COUNT)]:
+        await write_rows(keyspace, rows)
     async for key, _time, stored in _current_rows(keyspace):
+        progress.tell(f"checking {part}", checked_count := checked_count + 1, 0, "rows")
         if stored and _is_compared(key, stored):
             found.add((key, stored))
     require_equal(part, found, written)
@@ -287,19 +300,6 @@ async def _current_rows(keyspace: RangeKeyspace) -> AsyncIterator[Row]:
 def _is_compared(key: bytes, stored: bytes) -> bool:
     """Return whether a row is unaffected by expiry, which also adds garbage rows, and by the restore itself."""
     return not (stored.startswith(EXPIRING) or key.startswith(range_calls.rows.GARBAGE_ROWS[0]) or key == MARKER)
-
-
-async def _check_cells(members: list[Member], name: str, joined: Joined) -> None:
-    config, found = members[0].node.config, dict[bytes, bytes]()
-    rule = rule_named(config.keyspaces[name].rule, merges=load_merges(config.merges))
-    for part in (member.node.keyspaces[name] for member in members):
-        await part.checkpoint()
-        found |= {record.key: record.cell for record in records_at_rest(part.base) if isinstance(record, Stored)}
-
-    def living(cells: dict[bytes, bytes]) -> Digest:
-        return Digest(pair for pair in sorted(cells.items()) if rule.deleted_at_ms(pair[1]) is None)
-
-    require_equal(f"keyspace.{name}", living(found), living(joined.cells))
 
 
 def require_equal(part: str, found: Digest, expected: Digest | bytes) -> None:

@@ -26,12 +26,13 @@ async def add_backup(
     save: Callable[[list[Image]], Awaitable[Backup]],
     report: Callable[[str], None],
 ) -> Backup:
-    """Store the backup that `save` builds on the images of a parent; on none if those are damaged."""
+    """Store the backup that `save` builds on the images of a parent, unless those are damaged or have another key."""
     try:
-        backup = await save(parent.images if parent else [])
+        backup = await save(parent.images if parent and parent.key == repository.keys.current else [])
     except Corrupt as cause:
         report(f"warning: {cause}; saving a full backup")
         backup = await save([])
+    backup.key = repository.keys.current
     repository.add(backup)
     return backup
 

@@ -24,9 +24,9 @@ import msgspec
 
 from quorate.api.backups.founding import CHUNK_BYTES
 from quorate.api.backups.repository import Pair
+from quorate.api.encryption import created
 from quorate.api.maintenance import groups_of, owned
 from quorate.api.migration import convert_state, is_unconverted, read_settings
-from quorate.api.range_backup import created
 from quorate.kernel import Codec, GroupId, Malformed, NodeId, describe_binary
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.protocols.ordering import Entry

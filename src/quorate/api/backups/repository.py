@@ -4,10 +4,13 @@
     backups/N          a `Backup`, written after its blocks
     blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
     log/SEGMENT        rows of the committed log; the name is a `Segment`
+    keys/N-ID          the Nth key that has encrypted objects; no run may use an earlier one, or none
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
 
-Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack.
+Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
+body is sealed with the name as its context (`api/encryption.py`), and blocks are named by a keyed hash. The checksum
+tells damage from a wrong key. The identity and the objects without content stay readable, so they need no old key.
 
 There are no locks. Backup N uses only its own blocks and those of backup N-1, and only one run can create it. `prune`
 keeps the newest backup and all blocks with a higher number, so it removes nothing from a run that can still succeed.
@@ -17,9 +20,10 @@ Segments hold committed entries, so those of two runs may overlap but cannot dis
 import heapq
 import re
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
+from io import BytesIO
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias, TypeVar
@@ -27,6 +31,8 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from quorate.api.backups.objects import Objects
+from quorate.api.backups.progress import Progress
+from quorate.api.encryption import KEY_ID_BYTES, KeyRing
 from quorate.api.range_backup import Row
 from quorate.kernel.errors import Conflict, Corrupt, UsageError
 from quorate.server import exports
@@ -38,6 +44,10 @@ Change: TypeAlias = tuple[bytes, bytes | None]
 MAGIC: Final = b"quorate repository 1\n"
 PAGED_MAGIC: Final = b"quorate repository 2\n"
 """Marks what older versions must refuse: pages, heads or streams of a keyspace in ranges, and backups with a cut."""
+SEALED_MAGIC: Final = b"quorate repository 3\n"
+"""The body is sealed, or follows `_NO_KEY`."""
+_NO_KEY: Final = bytes(KEY_ID_BYTES)
+_SECRET: Final = ("backups/", "blocks/", "log/")
 _DAY_US: Final = 86_400_000_000
 
 
@@ -70,6 +80,8 @@ class Backup(msgspec.Struct):
     warnings: list[str]
     # The time of all keyspaces in ranges; the groups hold all decisions up to it. 0 if there is no need for one.
     cut_us: int = 0
+    # The id of the key of all its blocks; empty if they are not encrypted.
+    key: str = ""
 
     @property
     def logged(self) -> list[Image]:
@@ -84,6 +96,7 @@ class Backup(msgspec.Struct):
     def __str__(self) -> str:
         new_bytes = sum(size for name, size in self.blocks.items() if name.startswith(f"{self.number}-"))
         sizes = f"{sum(self.blocks.values()):,} bytes, {new_bytes:,} of them new"
+        sizes += f", encrypted with key {self.key}" if self.key else ""
         return "\n  warning: ".join(
             [f"backup {self.number} of {to_date(self.cluster.time_us)}: {sizes}", *self.warnings]
         )
@@ -122,20 +135,36 @@ class Digest:
 class Repository:
     """See the module. Methods that read raise Corrupt if an object is damaged or missing."""
 
-    def __init__(self, objects: Objects) -> None:
+    def __init__(
+        self, objects: Objects, keys: KeyRing | None = None, show: Callable[[str], None] | None = None
+    ) -> None:
+        self.progress = Progress(show)
         self.objects = objects
+        self.keys = keys or KeyRing()
+        # How many objects with data were read that are not encrypted.
+        self.plain_count = 0
 
     def write(self, name: str, value: object, *, has_pages: bool = False) -> int:
         """Create an object; return its size. Raise Conflict if it exists with another content."""
-        body = zlib.compress(msgspec.msgpack.encode(value), 1)
-        data = (PAGED_MAGIC if has_pages else MAGIC) + sha256(name.encode() + body).digest() + body
-        if not self.objects.create(name, data) and self.objects.read(name) != data:
+        body = plain = zlib.compress(msgspec.msgpack.encode(value), 1)
+        if self.keys:
+            body = b"".join(self.keys.seal([plain], name.encode())) if name.startswith(_SECRET) else _NO_KEY + plain
+        magic = SEALED_MAGIC if self.keys else PAGED_MAGIC if has_pages else MAGIC
+        data = magic + sha256(name.encode() + body).digest() + body
+        if not self.objects.create(name, data) and not self._has(name, plain):
             raise Conflict(f"another run has written {name} first; this one saved nothing")
         return len(data)
 
+    def _has(self, name: str, plain: bytes) -> bool:
+        try:
+            return self._body(name) == plain
+        except Corrupt:
+            return False
+
     def write_block(self, number: int, block: object, *, has_pages: bool = False) -> tuple[str, int]:
         """Create a block for a backup; return its name and size."""
-        name = f"{number}-{sha256(msgspec.msgpack.encode(block)).hexdigest()}"
+        data = msgspec.msgpack.encode(block)
+        name = f"{number}-{self.keys.fingerprint(data) if self.keys else sha256(data).hexdigest()}"
         return name, self.write(f"blocks/{name}", block, has_pages=has_pages)
 
     def add(self, backup: Backup) -> None:
@@ -145,19 +174,27 @@ class Repository:
             raise Conflict("other runs have saved newer backups; this one saved nothing")
 
     def read(self, name: str, kind: type[T]) -> T:
-        """Return the content of an object."""
+        """Return the content of an object. Raise UsageError if its key is missing."""
+        return msgspec.msgpack.decode(zlib.decompress(self._body(name)), type=kind)
+
+    def _body(self, name: str) -> bytes:
         try:
             data = self.objects.read(name)
         except FileNotFoundError:
             raise Corrupt(f"{name} is missing from the repository") from None
         body = data[len(MAGIC) + 32 :]
         digest = sha256(name.encode() + body).digest()
-        if not data.startswith((MAGIC + digest, PAGED_MAGIC + digest)):
+        if not data.startswith((MAGIC + digest, PAGED_MAGIC + digest, SEALED_MAGIC + digest)):
             raise Corrupt(f"{name} in the repository is damaged, or was written by a newer version")
-        return msgspec.msgpack.decode(zlib.decompress(body), type=kind)
+        if not data.startswith(SEALED_MAGIC):
+            self.plain_count += name.startswith(_SECRET)
+            return body
+        if not name.startswith(_SECRET):
+            return body.removeprefix(_NO_KEY)
+        return b"".join(self.keys.unseal(BytesIO(body), name.encode(), f"{name} in the repository"))
 
     def claim(self, cluster: exports.Description) -> None:
-        """Assign a new repository to a cluster. Raise UsageError if it belongs to another one."""
+        """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key."""
         identity = "cluster/identity"
         if not self.objects.names("cluster"):
             self.write(identity, (cluster.name, cluster.history))
@@ -171,6 +208,11 @@ class Repository:
                 f"({cluster.history[:8]}); nothing was saved. A new or restored cluster needs a new repository, "
                 "and backups of stopped nodes need their own"
             )
+        number, newest = max(self._numbered("keys"), default=(0, ""))
+        if key_id := newest.partition("-")[2]:
+            self.keys.require(key_id, "the repository")
+        if key_id != self.keys.current:
+            self.write(f"keys/{number + 1}-{self.keys.current}", None)
 
     def _numbered(self, folder: str) -> list[tuple[int, str]]:
         matches = (re.fullmatch(r"(\d+)(-\w+)?", name) for name in self.objects.names(folder))
@@ -206,9 +248,12 @@ class Repository:
 
     def pairs(self, image: Image) -> Iterator[Pair]:
         """Yield the pairs of an image in order, and check their digest at the end."""
+        done_bytes, total_bytes = 0, sum(size for layer in image.layers for _name, size in layer)
 
         def changes(layer: list[tuple[str, int]]) -> Iterator[Change]:
-            for name, _size in layer:
+            nonlocal done_bytes
+            for name, size in layer:
+                self.progress.tell(f"reading {image.part}", done_bytes := done_bytes + size, total_bytes, "bytes")
                 yield from self.read(f"blocks/{name}", list[Change])
 
         digest = Digest()

@@ -3,8 +3,8 @@
 import json
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -13,11 +13,21 @@ from tempfile import TemporaryDirectory
 import msgspec
 from msgspec.structs import asdict, replace
 
-from quorate.api.backups.founding import Contents, check_configs, found_cluster, require_empty, require_equal
+from quorate.api.asynchronous import Member
+from quorate.api.backups.founding import (
+    CHUNK_BYTES,
+    Contents,
+    check_configs,
+    found_cluster,
+    require_empty,
+    require_equal,
+)
 from quorate.api.backups.repository import Digest, Image, Pair, is_group
+from quorate.api.backups.scratch import DiskMap
 from quorate.api.backups.timeline import Point, Timeline
 from quorate.api.config_file import load_config
 from quorate.api.local_configs import write_local_configs
+from quorate.api.process import serve_real
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.ordering import Design
@@ -26,6 +36,7 @@ from quorate.runtime import RealDisk, worker
 from quorate.server import (
     Config,
     Joined,
+    Listen,
     Replication,
     RoutingRecord,
     Signing,
@@ -42,8 +53,13 @@ from quorate.store import KeyValueStore, log_time
 Report = Callable[[str], None]
 
 
-async def restore(timeline: Timeline, point: Point, configs: Sequence[Config], report: Report) -> None:
-    """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again."""
+async def restore(
+    timeline: Timeline, point: Point, configs: Sequence[Config], report: Report, only: Container[str] | None = None
+) -> None:
+    """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again.
+
+    With `only`, other keyspaces stay empty, and the nodes are not tested.
+    """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
     report(f"restoring {backup}")
@@ -61,19 +77,52 @@ async def restore(timeline: Timeline, point: Point, configs: Sequence[Config], r
         # A wrong clock had moved the time of the ranges ahead.
         return _expiring_earlier(pairs, (image.time_us - min(backup.cluster.time_us, floor)) // 1_000)
 
-    ranges = {one.part.removeprefix("keyspace."): one for one in backup.logged if not is_group(one.part)}
+    wanted = {f"keyspace.{name}": name for name in layout.keyspaces if only is None or name in only}
+    ranges = {wanted[one.part]: one for one in backup.logged if one.part in wanted}
+    leaderless = [name for name in wanted.values() if layout.keyspaces[name].is_leaderless]
     contents = Contents(
         [partial(load, image) for image in backup.images if is_group(image.part)],
-        dict(_joined(timeline, point, configs[0])),
+        {name: _joined(timeline, point, configs[0], name) for name in leaderless},
         {name: pairs_of(image) for name, image in ranges.items()},
+        timeline.repository.progress,
     )
-    counts = await found_cluster(contents, configs, partial(_record_routes, layout), floor=floor, is_tested=True)
+    counts = await found_cluster(
+        contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None
+    )
     for name, image in ranges.items():
         report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
     for name, one in contents.leaderless.items():
         count = len(one.cells) - one.tombstone_count
         report(f"keyspace.{name}: {count:,} keys as of backup {backup.number}, because it has no ordered log")
-    report(f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}")
+    if timeline.repository.keys and timeline.repository.plain_count:
+        report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
+    if only is None:
+        report(
+            f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
+        )
+
+
+@asynccontextmanager
+async def serving(
+    timeline: Timeline, point: Point, place: int | str, prefix: bytes, report: Report
+) -> AsyncIterator[str]:
+    """Run a temporary node that has the keys with a prefix in a numbered database or a keyspace; yield its URL."""
+    cluster, password = point.backup.cluster, secrets.token_hex(16)
+    only = [
+        name
+        for name, one in cluster.layout.keyspaces.items()
+        if name == place
+        or (
+            one.is_selectable and (one.database or 0) == place and prefix.startswith(one.prefix.encode()[: len(prefix)])
+        )
+    ]
+    with TemporaryDirectory(prefix="quorate-restore-") as scratch:
+        config = embedded_config(cluster, Path(scratch))
+        await restore(timeline, point, [config], report, only)
+        config = replace(config, password=password, listen=Listen("", "127.0.0.1:0", ""), peers={1: "127.0.0.1:0"})
+        async with Member(await serve_real(config)) as member:
+            await member.wait_until_ready(120)
+            yield f"quorate://default:{password}@{member.server.redis_address}"
 
 
 def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
@@ -104,15 +153,24 @@ def _record_routes(layout: exports.Layout, config: Config) -> None:
         write_record(disk, RoutingRecord(served, groups, hiding=sorted(served)))
 
 
-def _joined(timeline: Timeline, point: Point, config: Config) -> Iterator[tuple[str, Joined]]:
-    for name, keyspace in point.backup.cluster.layout.keyspaces.items():
-        if keyspace.is_leaderless:
-            shares = [
-                load_share(NodeId(image.node), MemoryBase(image.meta, timeline.repository.pairs(image)))
-                for image in point.backup.images
-                if image.part == f"keyspace.{name}"
-            ]
-            yield name, join_shares(name, config.keyspaces[name], shares, load_merges(config.merges))
+def _joined(timeline: Timeline, point: Point, config: Config, name: str) -> Joined:
+    shares = (
+        load_share(NodeId(image.node), MemoryBase(image.meta, pairs))
+        for image in point.backup.images
+        if image.part == f"keyspace.{name}"
+        for pairs in _portions(timeline.repository.pairs(image))
+    )
+    return join_shares(name, config.keyspaces[name], shares, load_merges(config.merges), DiskMap())
+
+
+def _portions(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
+    portion, size_bytes = [], 0
+    for pair in pairs:
+        portion.append(pair)
+        if (size_bytes := size_bytes + sum(map(len, pair))) > CHUNK_BYTES:
+            yield portion
+            portion, size_bytes = [], 0
+    yield portion
 
 
 def _expiring_earlier(pairs: Iterable[Pair], span_ms: int) -> Iterator[Pair]:

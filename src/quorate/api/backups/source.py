@@ -2,14 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from msgspec import Raw
 from msgspec.msgpack import decode
 
 from quorate.api.backups.repository import Pair
 from quorate.client import Connection, LocalExecutor, RemoteExecutor
-from quorate.env import Address
+from quorate.env import Address, Env
 from quorate.kernel import seconds
 from quorate.kernel.errors import (
     Fenced,
@@ -28,19 +28,29 @@ from quorate.storage import ChunkReader, split_chunks
 T = TypeVar("T")
 
 SEGMENT_BYTES_MAX: Final = 256 << 20
-_THIS_PROCESS: Final = Address("this process", 0)
 _RETRY_FOR: Final = seconds(15)
 _TIMEOUT_S: Final = 20.0
 _CHECKPOINT_TIMEOUT_S: Final = 120.0
 
 
+class Relay(Protocol):
+    """The node `env.node`, which passes subcommands to all members."""
+
+    env: Env
+
+    async def ask(self, node: int, args: list[bytes], timeout_s: float) -> Any:
+        """Return the reply of a node, or raise its error."""
+
+
 class Source:
     """Connections for one task. An embedded store or a member is asked directly."""
 
-    def __init__(self, executor: RemoteExecutor | LocalExecutor) -> None:
+    def __init__(self, executor: RemoteExecutor | LocalExecutor | Relay) -> None:
         self.executor = executor
         # The node that answered last comes first.
-        self.addresses = [_THIS_PROCESS] if isinstance(executor, LocalExecutor) else list(executor.addresses)
+        self.addresses = (
+            list(executor.addresses) if isinstance(executor, RemoteExecutor) else [_node(executor.env.node)]
+        )
         self.history = ""
         # The metadata of the last view that was read.
         self.meta: bytes | None = None
@@ -64,6 +74,8 @@ class Source:
             if isinstance(self.executor, LocalExecutor):
                 await asyncio.sleep(0)  # the node runs on this event loop
                 return await self.executor.admin([b"BACKUP", *words])
+            if not isinstance(self.executor, RemoteExecutor):
+                return await self.executor.ask(at.port, words, timeout_s)
             if at not in self._connections or not self._connections[at].is_open:
                 self._connections[at] = await self.executor.connect_to(at)
             return await self._connections[at].request([b"QUORATE.BACKUP", *words], timeout_s)
@@ -97,9 +109,11 @@ class Source:
     async def describe(self) -> exports.Description:
         """Describe the cluster, and add the addresses of its members."""
         cluster = decode(await self.on_any(lambda at: self.ask(at, "DESCRIBE")), type=exports.Description)
-        if not isinstance(self.executor, LocalExecutor):
+        if isinstance(self.executor, RemoteExecutor):
             members = [parse_address(text, "redis") for text in cluster.members.values() if text]
             self.addresses = list(dict.fromkeys([self.addresses[0], *self.executor.addresses, *members]))
+        elif not isinstance(self.executor, LocalExecutor):
+            self.addresses = list(map(_node, dict.fromkeys([self.executor.env.node, *cluster.members])))
         self.history = cluster.history
         return cluster
 
@@ -143,3 +157,7 @@ class Source:
                     yield pair
         reader.require_complete()
         self.meta = reader.meta
+
+
+def _node(node: int) -> Address:
+    return Address("node", node)

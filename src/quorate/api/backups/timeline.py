@@ -214,7 +214,8 @@ class Timeline:
         """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
         reached: Image | Segment = image
         part, stop_index = point.before_entry
-        for segment in self.chain(image):
+        chain = self.chain(image)
+        for segment in self.repository.progress.each(f"replaying {image.part}", chain, len(chain), "pieces of the log"):
             if reached.position + 1 >= stop_index if part == image.part else reached.time_us >= point.before_us:
                 return
             yield (reached := segment)

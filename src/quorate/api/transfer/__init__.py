@@ -2,6 +2,18 @@
 
 from quorate.api.transfer.commands import Secrets, Target, new_report, run_export, run_import
 from quorate.api.transfer.pieces import Options
+from quorate.api.transfer.renaming import Selection, copy_renamed, require_unused
 from quorate.api.transfer.report import Report
 
-__all__ = ["Options", "Report", "Secrets", "Target", "new_report", "run_export", "run_import"]
+__all__ = [
+    "Options",
+    "Report",
+    "Secrets",
+    "Selection",
+    "Target",
+    "copy_renamed",
+    "new_report",
+    "require_unused",
+    "run_export",
+    "run_import",
+]

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from quorate.api.asynchronous import connect
+from quorate.api.encryption import KeyRing, decrypted, encrypting
 from quorate.api.transfer.cluster import Cluster
 from quorate.api.transfer.etcd_gateway import Gateway
 from quorate.api.transfer.etcd_importer import EtcdImporter, export_etcd
@@ -129,13 +130,21 @@ def _finishing_on_signal(stop: threading.Event) -> Iterator[Callable[[], None]]:
 
 
 def run_import(
-    source: str, secrets: Secrets, target: Target, options: Options, report: Report, *, follows: bool
+    source: str,
+    secrets: Secrets,
+    target: Target,
+    options: Options,
+    report: Report,
+    *,
+    follows: bool,
+    key_file: str = "",
 ) -> None:
     """Import from a URL or a file."""
     if "://" not in source:
         if follows:
             raise UsageError("--follow needs a running server, not a file")
-        _import_file(Path(source), target, options, report)
+        with decrypted(Path(source), key_file) as path_of_plain:
+            _import_file(path_of_plain, target, options, report)
         return
     login, path = _login(source, secrets, _REDIS_SCHEMES | _ETCD_SCHEMES, "the source")
     if login.tls is None and (secrets.authority or secrets.certificate):
@@ -178,12 +187,20 @@ def _import_file(path: Path, target: Target, options: Options, report: Report) -
             EtcdImporter(port, report, options).import_file(file, stack.enter_context(Names()))
 
 
-def run_export(path: Path, target: Target, report: Report, *, is_rdb: bool, replaces: bool) -> None:
+def run_export(
+    path: Path, target: Target, report: Report, *, is_rdb: bool, replaces: bool, keys: KeyRing | None = None
+) -> None:
     """Export to a file, which appears only when it is complete."""
     if path.exists() and not (replaces and path.is_file()):
         raise UsageError(f"{path} exists; " + ("--replace overwrites it" if path.is_file() else "it is not a file"))
     if is_rdb and target.etcd_url:
         raise UsageError("an RDB file cannot hold keys of etcd; export JSON lines")
+    with encrypting(path, keys, replaces=replaces) as plain:
+        amount = _export(plain, target, report, is_rdb=is_rdb)
+    report.say(f"wrote {amount} to {path}, read them back and compared them")
+
+
+def _export(path: Path, target: Target, report: Report, *, is_rdb: bool) -> str:
     # Only its owner can read it, as is right for all data of a cluster.
     descriptor, partial = tempfile.mkstemp(dir=path.absolute().parent, prefix=f"{path.name}.", suffix=".partial")
     try:
@@ -213,4 +230,4 @@ def run_export(path: Path, target: Target, report: Report, *, is_rdb: bool, repl
     finally:
         Path(partial).unlink(missing_ok=True)
     etcd = f" and {etcd_count:,} keys of etcd" if target.etcd_url else ""
-    report.say(f"wrote {exporter.key_count:,} keys{etcd} to {path}, read them back and compared them")
+    return f"{exporter.key_count:,} keys{etcd}"

@@ -79,7 +79,8 @@ function showDrills({ drill, has_names, node }) {
 }
 
 function showCluster({ node, cluster, alerts, groups, ranges }) {
-  byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`;
+  byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`
+    + ` · backups: ${node.backups || "none"}`;
   if (!byId("node").hidden) document.title = byId("place").textContent;
   const has = severity => alerts.some(alert => alert[1] === severity);
   byId("state").replaceChildren(has("page") ? pill("failing", "page") : has("ticket") ? pill("degraded", "ticket") : pill("healthy"));

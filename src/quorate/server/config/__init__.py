@@ -1,6 +1,7 @@
 """The configuration of a node: the TOML schema, keyspaces, and whether what they declare can be satisfied."""
 
 from quorate.env import parse_address
+from quorate.server.config.backups import Backups
 from quorate.server.config.feasibility import STICKY, covers_services, keyspace_problems, level_word
 from quorate.server.config.keyspaces import (
     DATABASE_COUNT,
@@ -25,6 +26,7 @@ __all__ = [
     "DATABASE_COUNT",
     "RELOADABLE",
     "STICKY",
+    "Backups",
     "Config",
     "Index",
     "Keyspace",

@@ -125,6 +125,8 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: node: must be 1 or more")
     if config.drills and not config.http_password:
         raise ConfigError(f"{name}: drills: set http_password too, which protects them")
+    if config.audit and config.backups.repository:
+        raise ConfigError(f"{name}: backups: an audit log is backed up by copying the directory of a stopped node")
     if config.node not in config.peers:
         raise ConfigError(f"{name}: peers: node {config.node} itself must be listed")
     addresses = {node: parse_address(text, f"{name}: peers.{node}") for node, text in sorted(config.peers.items())}

@@ -7,6 +7,7 @@ import msgspec
 from quorate.env import Address, parse_address
 from quorate.kernel import Duration, NodeId, milliseconds
 from quorate.protocols.ordering import Design
+from quorate.server.config.backups import Backups
 from quorate.server.config.eviction import Eviction
 from quorate.server.config.keyspaces import Keyspace, Site
 from quorate.server.config.signing import Signing
@@ -233,6 +234,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # disk, and return with the earlier declaration. Needed only for the start that makes the change.
     allow_hidden_keys: tuple[str, ...] = ()
     eviction: Eviction = Eviction()
+    backups: Backups = Backups()
 
     @property
     def node_id(self) -> NodeId:

@@ -8,11 +8,11 @@ so that no dot is used twice.
     share = a stream of chunks in the checkpoint format of `layout`, including what is still in the node's log
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
+from typing import Final, NamedTuple
 
 from quorate.kernel import HASH_COUNT, GroupId, Malformed, NodeId, Record
-from quorate.kernel.errors import Refused, UsageError
+from quorate.kernel.errors import Corrupt, Refused, UsageError
 from quorate.protocols.leaderless import (
     Adopted,
     Hinted,
@@ -27,6 +27,8 @@ from quorate.protocols.multi_leader import own_topology
 from quorate.server.config import Keyspace, Replication
 from quorate.server.leaderless.layout import Unwritten, decoded, meta_at_rest, records_at_rest
 from quorate.storage import Base, chunks_of
+
+_CHECKPOINT_BYTES: Final = 4 << 20
 
 
 class Share(NamedTuple):
@@ -56,7 +58,7 @@ class CellCheck(NamedTuple):
 class Joined(NamedTuple):
     """The merged shares of a keyspace."""
 
-    cells: dict[bytes, bytes]
+    cells: Mapping[bytes, bytes]
     tombstone_count: int
     share_count: int
     # Minimum number of copies of any key in the shares; 0 if some keys may be missing.
@@ -116,9 +118,15 @@ def check_cells(rule_name: str, records: Iterable[Record]) -> CellCheck:
 
 
 def join_shares(
-    name: str, keyspace: Keyspace | None, shares: Sequence[Share], merges: Mapping[str, MergeFunction]
+    name: str,
+    keyspace: Keyspace | None,
+    shares: Iterable[Share],
+    merges: Mapping[str, MergeFunction],
+    cells: MutableMapping[bytes, bytes] | None = None,
 ) -> Joined:
     """Merge all shares of a keyspace, by its declaration in the new cluster. Complexity: O(cells of all shares).
+
+    A share may come in several pieces. `cells` is an empty mapping for the result.
 
     Raises:
         Refused: the keyspace is not declared, is on Raft or has another rule, or a cell is not valid for the rule.
@@ -128,8 +136,9 @@ def join_shares(
     if not keyspace.is_leaderless:
         raise Refused(f"keyspace {name} is leaderless in the snapshot, but on Raft in the configuration")
     rule = rule_named(keyspace.rule, merges=merges)
-    cells: dict[bytes, bytes] = {}
+    cells, last = {} if cells is None else cells, dict[NodeId, Share]()
     for share in shares:
+        last[share.node] = share
         if share.rule not in {"", keyspace.rule}:
             raise Refused(f"keyspace {name} has conflicts = {share.rule!r} in the snapshot, not {keyspace.rule!r}")
         for record in share.records:
@@ -139,12 +148,12 @@ def join_shares(
                     cells[record.key] = rule.merge(cells.get(record.key, b""), rule.merge(b"", record.cell))
                 except Malformed as cause:
                     raise Refused(f"keyspace {name}: a cell is not a valid {keyspace.rule!r} cell: {cause}") from cause
-    topologies = [found for share in shares if (found := share.topology()) is not None]
+    topologies = [found for share in last.values() if (found := share.topology()) is not None]
     return Joined(
         cells=cells,
         tombstone_count=sum(rule.deleted_at_ms(cell) is not None for cell in cells.values()),
-        share_count=len(shares),
-        copy_count=copies_of_all(shares),
+        share_count=len(last),
+        copy_count=copies_of_all(last.values()),
         replica_count=max((sum(found.replica_counts.values()) for found in topologies), default=0),
     )
 
@@ -162,7 +171,7 @@ def join_known(shares: Sequence[Share]) -> dict[bytes, bytes]:
     # The result of a merge function is not stored in cells.
     plain = "siblings" if rules[0].startswith("merge:") else rules[0]
     declared = Keyspace(replication=Replication(by="leaderless"), conflicts=plain)
-    return join_shares(name, declared, [share._replace(rule=plain) for share in shares], {}).cells
+    return dict(join_shares(name, declared, [share._replace(rule=plain) for share in shares], {}).cells)
 
 
 def copies_of_all(shares: Iterable[Share]) -> int:
@@ -188,18 +197,23 @@ def copies_of_all(shares: Iterable[Share]) -> int:
 
 
 async def found_keyspace(
-    base: Base, name: str, keyspace: Keyspace, topology: Topology, node: NodeId, joined: Joined
-) -> int:
-    """Write the first checkpoint of a restored keyspace to the empty base of a node; return the number of its cells."""
+    base: Base, name: str, keyspace: Keyspace, topology: Topology, node: NodeId, cells: Iterable[tuple[bytes, bytes]]
+) -> None:
+    """Write the cells that a node owns to the base of a restored keyspace, which has none yet, and read them back."""
     if keyspace.is_multi_leader:
         topology = own_topology(node)
-    preferences = Preferences(topology)
-    share = Unwritten([Adopted(topology, is_settled=True)])
-    for key, cell in joined.cells.items():
-        if node in preferences.owners(key):
+    preferences, share, total = Preferences(topology), Unwritten(), 0
+    meta = base.meta or Unwritten([Adopted(topology, is_settled=True)]).meta(name, keyspace.rule)
+    for key, cell in cells:
+        if cell and node in preferences.owners(key):
             share.note(Stored(key, cell))
-    await base.checkpoint(share.changes, share.meta(name, keyspace.rule))
-    return len(share.changes)
+            total += hash((key, cell))
+            if share.log_bytes > _CHECKPOINT_BYTES:
+                await base.checkpoint(share.changes, meta)
+                share = Unwritten()
+    await base.checkpoint(share.changes, meta)
+    if total != sum(hash((one.key, one.cell)) for one in records_at_rest(base) if isinstance(one, Stored)):
+        raise Corrupt(f"keyspace.{name} differs from the backup after the restore")
 
 
 def cells_of(args: Sequence[bytes]) -> list[tuple[bytes, bytes]]:

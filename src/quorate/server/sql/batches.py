@@ -20,6 +20,14 @@ from quorate.store import Answer
 _BYTES_MAX: Final = 1 << 20
 
 
+def _users_of(added: dict[OpenTransaction, messages.Written]) -> dict[str, list[str]]:
+    """Return `Record.users`."""
+    tables: dict[str, set[str]] = {one.user: set() for one in added}
+    for one, written in added.items() if len(tables) > 1 else ():
+        tables[one.user].update(messages.table_of(key) for key, mode in written.keys.items() if mode == messages.WRITE)
+    return {user: sorted(names) for user, names in tables.items()}
+
+
 class Batches:
     """The commits of one database.
 
@@ -91,6 +99,7 @@ class Batches:
             version = NewVersion(self._heads.pages, base, self.replayer.finish(tag))
             version.transactions = b"".join(one.id for one in added)
             version.logs = [one.rows for one in added.values()] if self._turn.may_have_branch else None
+            version.users = _users_of(added)
             puts = await version.build()
         except StorageError:
             raise

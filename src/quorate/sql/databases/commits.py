@@ -37,6 +37,7 @@ class Commit(NewVersion):
     def __init__(self, pages: Pages, base: Head, changes: Changes, logs: list[bytes] | None = None) -> None:
         super().__init__(pages, base, changes)
         self.logs = logs
+        self.users = {user: []} if (user := getattr(pages.db.executor, "_user", "")) else {}
         # The last write, after `prepare`.
         self.write = Write({pages.layout.head: base.stamp}, deletes=[pages.layout.cleanup] * self.is_cleanup)
 

@@ -1,0 +1,49 @@
+"""Arguments that the commands for backups and exports share."""
+
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from quorate.cli.output import echo
+from quorate.kernel.errors import UsageError
+
+if TYPE_CHECKING:
+    from quorate.api import KeyRing, backups
+
+TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+RepositoryArgument = Annotated[
+    str, typer.Argument(metavar="REPOSITORY", help="A directory, or s3://bucket/prefix.", envvar="QUORATE_BACKUPS")
+]
+BackupKey = Annotated[
+    str, typer.Option(metavar="FILE", help="The key file of encrypted data.", envvar="QUORATE_BACKUP_KEY")
+]
+Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported file with --backup-key.")]
+
+
+def export_keys(key_file: str, *, encrypts: bool) -> "KeyRing | None":
+    """Return the argument of `encrypting`."""
+    from quorate.api import KeyRing
+
+    return KeyRing(key_file) if encrypts else None
+
+
+def open_repository(location: str, key_file: str) -> "backups.Repository":
+    """Return a repository that shows its progress on standard error."""
+    from quorate.api import KeyRing, backups
+
+    return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))
+
+
+def parse_time(text: str | None) -> int | None:
+    """Return a `TIME` in µs since 1970."""
+    if text is None:
+        return None
+    try:
+        moment = _EPOCH + timedelta(microseconds=int(text)) if text.isdigit() else datetime.fromisoformat(text)
+        return (moment - _EPOCH) // timedelta(microseconds=1)
+    except (TypeError, ValueError, OverflowError):
+        raise UsageError(f"expected {TIME}, got {text!r}") from None

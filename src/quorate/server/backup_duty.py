@@ -1,0 +1,131 @@
+"""Decides which node takes the backups of [backups], and describes their state.
+
+A key of the system database names that node, the keeper. Any voter takes the key if it is free. The keeper frees it
+when it cannot do the work, and the leader frees it when the keeper is unreachable. So an election interrupts no backup,
+and an idle cluster renews nothing. Two nodes may briefly both act as the keeper, which a repository tolerates.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+from quorate.kernel import NodeId
+from quorate.kernel.errors import QuorateError
+from quorate.server.config import Backups
+from quorate.server.members import Members
+from quorate.server.raft_recovery import BACKUP_TIMES
+from quorate.store import NodeInfo
+
+log = logging.getLogger("quorate.backups")
+
+_KEEPER: Final = b"backup:keeper"
+_PROBLEMS: Final = b"backup:problems"
+_FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
+_LOOK_S: Final = 0.5
+_AWAY_LOOK_COUNT: Final = 6
+_REST_S: Final = 30.0
+_DATE_MS_MAX: Final = 1 << 47
+
+
+class BackupDuty:
+    """The part of one node.
+
+    Args:
+        members: Its system database.
+        settings: Returns its current table.
+    """
+
+    def __init__(self, members: Members, settings: Callable[[], Backups]) -> None:
+        self._members, self._settings = members, settings
+        self._context = members.first.context
+        self._own = self._context.env.node
+        self._away_count = 0
+
+    async def run(self, work: Callable[[Backups], Awaitable[None]]) -> None:
+        """Run `work` whenever this node is the keeper. It begins again if it returns, and elsewhere if it raises."""
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            with suppress(QuorateError):  # without a quorum nothing is decided
+                await self._look()
+            if not self._is_due(settings := self._settings()):
+                continue
+            log.info("this node now takes the backups to %s", settings.repository)
+            try:
+                await self._keep(work, settings)
+            except (QuorateError, OSError) as cause:
+                await self.note("log", str(cause))
+                with suppress(QuorateError):
+                    await self._free(self._own)
+                for _ in range(round(_REST_S / _LOOK_S)):
+                    if settings == self._settings():
+                        await asyncio.sleep(_LOOK_S)
+
+    async def _keep(self, work: Callable[[Backups], Awaitable[None]], settings: Backups) -> None:
+        task = asyncio.ensure_future(work(settings))
+        try:
+            while self._is_due(settings):
+                await asyncio.wait([task], timeout=_LOOK_S)
+                if task.done():
+                    return task.result()
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    def _is_able(self) -> bool:
+        first = self._members.first
+        return bool(self._settings().repository) and self._own in first.configuration.voters and not first.is_witness
+
+    def _is_due(self, settings: Backups) -> bool:
+        return self._is_able() and settings == self._settings() and _number(self._members, _KEEPER) == self._own
+
+    async def _look(self) -> None:
+        first, keeper = self._members.first, NodeId(_number(self._members, _KEEPER))
+        is_there = self._is_able() if keeper == self._own else self._context.links.is_up(keeper)
+        self._away_count = 0 if is_there and keeper in first.configuration.voters else self._away_count + 1
+        if not keeper:
+            if self._is_able() and first.group.leader is not None:
+                await asyncio.sleep(2 * _LOOK_S * first.group.is_leader)  # a follower has more time for it
+                await self._members.run([b"SETNX", _KEEPER, b"%d" % self._own])
+        elif self._away_count >= _AWAY_LOOK_COUNT and (first.group.is_leader or keeper == self._own):
+            await self._free(keeper)
+
+    async def _free(self, keeper: NodeId) -> None:
+        if _number(self._members, _KEEPER) == keeper:
+            await self._members.run([b"DEL", _KEEPER])
+
+    async def note(self, work: str, cause: str) -> None:
+        """Tell all nodes why the "log", a "backup" or the "test" has failed; without a cause, that it has succeeded."""
+        text = cause and f"{_FAILURES[work]} on node {self._own}: {cause[:1_000]}"
+        if text.encode() != (self._members.query([b"HGET", _PROBLEMS, work.encode()]) or b""):
+            if text:
+                log.warning("%s", text)
+            with suppress(QuorateError):
+                field = [_PROBLEMS, work.encode()]
+                await self._members.run([b"HSET", *field, text.encode()] if text else [b"HDEL", *field])
+
+
+def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> None:
+    """Add the state of the backups to a status, including those of `quorate backup`."""
+    backup_ms, log_ms, tested_ms = (_number(members, key) for key in BACKUP_TIMES)
+    info.restorable_ms = max(backup_ms, log_ms)
+    facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
+    facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
+    if settings.repository:
+        facts += [f"taken by node {keeper}"] if (keeper := _number(members, _KEEPER)) else []
+        facts += [] if settings.key else ["not encrypted"]
+        if isinstance(problems := members.query([b"HVALS", _PROBLEMS]), list):
+            info.backup_problems = [one.decode() for one in problems if isinstance(one, bytes)]
+        info.counters["backup_problems"] = len(info.backup_problems)
+    info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
+
+
+def _number(members: Members, key: bytes) -> int:
+    value = members.query([b"GET", key])
+    return int(value[:18]) if isinstance(value, bytes) and value.isdigit() else 0
+
+
+def _date(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(min(time_ms, _DATE_MS_MAX) // 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}"
