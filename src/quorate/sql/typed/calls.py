@@ -104,6 +104,11 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     is_aggregate = role_of(name) == "aggregate" or name in ("count", "min", "max", *_SQLITE_AGGREGATES)
     if is_aggregate or call.window or call.order or call.condition or call.is_distinct:
         value = _over_rows(call, name, arguments, scope)
+        if scope.sets is None:  # it belongs to a query around this one, which SQLite accepts only in a select list
+            own = [quoted(one.qualifier) + "." for one in scope.sources]
+            if call.window or '".' not in value.sql or any(one in value.sql for one in own):
+                raise sql_error("42803", f"the aggregate or window function {name} is not allowed in this place")
+            value, scope.has_aggregate = value.renamed(f"(SELECT {value.sql})"), False
     elif name in ("coalesce", "ifnull", "greatest", "least") and arguments:
         value = _one_of(name, unified(arguments, name.upper()))
     elif name == "nullif" and len(arguments) == 2:
@@ -118,7 +123,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
         value = Value(
-            f"{name if name.isidentifier() else quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC
+            f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC
         )
     else:
         value = applied(name, arguments)

@@ -99,10 +99,13 @@ def _join(join: nodes.Join, scope: Scope) -> str:
         names = [one.name for one in before.expanded(nodes.Star()) if after.own_columns("", folded(one.name))]
     conditions = [compile_filter(join.condition, scope)] if join.condition else []
     for name in names:
-        first, second = unified([side.column(nodes.Reference("", name)) for side in (before, after)], "USING")
+        first, second = unified(given := [side.column(nodes.Reference("", name)) for side in (before, after)], "USING")
         conditions.append(" = ".join(comparable([first, second], "=")))
         either = first.renamed(f"coalesce({first.sql}, {second.sql})")
-        merged[folded(name)] = {"right": second, "full": either}.get(join.kind, first)._replace(is_nullable=True)
+        unconverted = second if given[0].type != first.type == given[1].type else first
+        merged[folded(name)] = {"inner": unconverted, "left": first, "right": second, "full": either}[
+            join.kind
+        ]._replace(is_nullable=True)
     scope.merged = merged | scope.merged | merged
     right = f"({right})" if isinstance(join.right, nodes.Join) else right
     return f"{left} {join.kind.upper()} JOIN {right}" + " ON " * bool(conditions) + " AND ".join(conditions)

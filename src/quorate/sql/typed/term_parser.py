@@ -308,7 +308,7 @@ class TermParser(Reader, ABC):
             arguments = [part, self.expression()]
         elif name == "position":
             part, _ = self.expression(_OTHER), self.expect("in")
-            name, arguments = "strpos", [self.expression(), part]
+            arguments = [self.expression(), part]
         elif name == "trim":
             name = {"leading": "ltrim", "trailing": "rtrim"}.get(self.take("leading", "trailing", "both"), "btrim")
             arguments = [] if self.word == "from" else self.listed(self.expression)

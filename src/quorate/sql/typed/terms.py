@@ -136,7 +136,7 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
         )
     branches = "".join(f" WHEN {condition} THEN {one.sql}" for condition, one in zip(conditions, results, strict=True))
     is_nullable = last.is_nullable or any(one.is_nullable for one in results)
-    return Value(f"(CASE {subject}{branches} ELSE {last.sql} END)", last.type, is_nullable, last.collation, name="case")
+    return Value(f"(CASE {subject}{branches} ELSE {last.sql} END)", last.type, is_nullable, last.collation, name=last.name or "case")
 
 
 def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
@@ -232,7 +232,7 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         if array.type == UNKNOWN:
             array = coerced(array, (TEXT if left[0].type in (UNKNOWN, DYNAMIC) else SqlType(left[0].type.name)).array)
         elements = applied("unnest", [array])
-        rows = Rows(set_columns(elements, alias), after=f" FROM json_each({elements.sql}) AS {alias}")
+        rows = Rows(set_columns(elements, alias), after=f" FROM json_each((SELECT {elements.sql})) AS {alias}")
     if is_membership:
         first, second = _compared([left, rows.columns], "=")
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
@@ -263,9 +263,10 @@ def _operation(term: Operation, scope: Scope) -> Value:
     values = [scope.value(one) for one in operands]
     if name == "raise":
         return Value(f"RAISE({', '.join([values[0].sql[1:-1], *(one.sql for one in values[1:])])})", DYNAMIC)
+    shown = values[0].name * (name in ("subscript", "array_slice"))
     while name == "subscript" and len(values) > 2 and not values[0].type.is_array:
         values[:2] = [applied(name, values[:2])]
-    return _binary(name, values)._replace(name=values[0].name * (name in ("subscript", "array_slice")))
+    return _binary(name, values)._replace(name=shown)
 
 
 _COMPILERS: Final[dict[type, Callable[[Any, Scope], Value]]] = {
