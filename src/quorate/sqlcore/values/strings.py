@@ -180,7 +180,7 @@ def _to_hex(value: int, bit_count: int) -> str:
 declare("||(text, text) -> text", "({0} || {1})")
 declare("char_length character_length(text) -> int4", "length({0})")
 declare("^@ starts_with(text, text) -> bool", "(instr({all}) = 1)")
-declare("strpos(text, text) -> int4", "instr({all})")
+declare("strpos position(text, text) -> int4", "instr({all})")
 declare("quote_nullable(text) -> text", "coalesce(pg_quote_literal({0}), 'NULL')")
 declare("to_hex(int4) -> text", "pg_to_hex({0}, 32)")
 declare("to_hex(int8) -> text", "pg_to_hex({0}, 64)")
