@@ -1,6 +1,6 @@
 """Runs generated programs of the ORM on both databases: QUORATE_URL POSTGRESQL_URL SEED COUNT. It prints differences."""
 
-import datetime
+import datetime as dt
 import random
 import re
 import sys
@@ -71,7 +71,7 @@ def set_up(url, peer_url):
         Shelf.objects.using(alias).bulk_create(Shelf(label=label) for label in ("b", "Ä", "C"))
     names = {
         name: value
-        for module in (datetime, fields, models, functions, aggregates, search)
+        for module in (dt, fields, models, functions, aggregates, search)
         for name, value in vars(module).items()
     }
     return names | {"Item": Item, "KT": KT, "Decimal": Decimal}

@@ -85,6 +85,7 @@ def test_a_statement_has_the_outcome_of_postgresql(sql, peer, text):
     [
         ("name = ?", "Bob", "by_name"),
         ("name > ? ORDER BY name", "b", "by_name"),
+        ("name LIKE ?", "Är_er%", "by_name"),
         ("name = ANY(?)", ["Bob", "bob"], "by_name"),
         ("price <= ? ORDER BY price DESC", Decimal("2.5"), "by_price"),
         ("price IN (?, 3)", 10, "by_price"),
@@ -110,6 +111,11 @@ def test_a_condition_uses_its_index(sql, peer, condition, value, index):
 def test_a_value_that_selected_an_index_is_not_kept_for_the_next_one(sql):
     text = "SELECT id FROM item WHERE data ->> ? = '10'"
     assert [sql.execute(text, [key]).fetchall() for key in "aba"] == [[(2,)], [], [(2,)]]
+
+
+def test_like_uses_a_range_only_for_a_constant_start(sql):
+    found = [sql.execute("SELECT id FROM item WHERE name LIKE ?", [one]).fetchall() for one in ("B%", "%b", "Z%", "b%")]
+    assert found == [[(2,)], [(2,)], [(4,)], []]
 
 
 def test_parameters_come_back_as_they_were_given(sql):

@@ -1,6 +1,6 @@
 """Turns a statement with PostgreSQL's meaning into one for SQLite."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from quorate.sql.typed import nodes
@@ -22,7 +22,7 @@ class Compiled(NamedTuple):
     # The number of the parameter for each of its question marks.
     order: list[int]
     # See `Unit`.
-    pinned: dict[int, Any]
+    pinned: dict[tuple[int, Callable[[Any], Any]], Any]
 
 
 def compile_expression(

@@ -137,7 +137,7 @@ class TypedSchema:
     ) -> Prepared:
         """Return a statement for some parameters."""
         for one in (variants := self._statements.get(key := (parsed.text, types), [])):
-            if not one.pinned or all(values[number] == value for number, value in one.pinned.items()):
+            if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
                 return one
         one = Prepared(engine, parsed, compile_tree(parsed.tree, self, types, values))
         if self._length > _KEPT_LENGTH_MAX:

@@ -17,6 +17,7 @@ from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlcore.values import library
+from quorate.sqlcore.values.forms import same
 from quorate.sqlcore.values.types import DYNAMIC, INT8, SqlType, sql_error
 
 MARK: Final = "\0"
@@ -66,8 +67,8 @@ class Unit:
     # The type of each parameter, or None for NULL; and its encoded value.
     types: Sequence[SqlType | None] = ()
     values: Sequence[Any] = ()
-    # The parameters whose values have become a part of the text.
-    pinned: dict[int, Any] = field(default_factory=dict)
+    # What the text assumes about the values: a parameter and a function of it → the result.
+    pinned: dict[tuple[int, Callable[[Any], Any]], Any] = field(default_factory=dict)
     tables: list[Relation] = field(default_factory=list)
     numbers: Iterator[int] = field(default_factory=count)
 
@@ -77,10 +78,16 @@ class Unit:
         def shown(found: re.Match[str]) -> str:
             if not isinstance(value := self.values[number := int(found[1])], kind):
                 return found[0]
-            self.pinned[number] = value
+            self.pinned[number, same] = value
             return literal(value)
 
         return _MARKED.sub(shown, sql)
+
+    def is_text_with(self, sql: str, test: Callable[[str], bool]) -> bool:
+        """Return whether an expression is a literal or a parameter whose text passes a test."""
+        if (found := _MARKED.fullmatch(sql)) and isinstance(value := self.values[int(found[1])], str):
+            return bool(self.pinned.setdefault((int(found[1]), test), test(value)))
+        return sql.startswith("'") and test(sql[1:-1])
 
     def computed(self, sql: str) -> str:
         """Return the result of a constant expression as a literal."""

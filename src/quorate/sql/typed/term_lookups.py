@@ -1,4 +1,4 @@
-"""Makes a condition use the table that stands for a GIN or GiST index. The condition itself still decides."""
+"""Makes a condition use an index that SQLite would not find for it. The condition itself still decides."""
 
 from typing import Final
 
@@ -8,6 +8,7 @@ from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
 from quorate.sqlcore.values.signatures import SIGNATURES
+from quorate.sqlcore.values.statements import like_bound
 
 # The operators that each kind serves when the indexed value is on their left, each with the one for the other order.
 _OPERATORS: Final = {
@@ -25,6 +26,22 @@ def with_term_index(condition: Value, scope: Scope) -> str:
         for index in source.relation.term_indexes if source.relation else ():
             if rows := _candidates(condition, index, prefix, scope):
                 return f"({prefix}_rowid_ IN ({rows}) AND {condition.sql})"
+    return _with_prefix_range(condition, scope)
+
+
+def _has_prefix(pattern: str) -> bool:
+    return bool(like_bound(pattern))
+
+
+def _with_prefix_range(condition: Value, scope: Scope) -> str:
+    """Narrow LIKE on a column to the range of its constant start."""
+    form, operands = condition.call or (None, [])
+    if len(operands) == 2 and form in SIGNATURES["~~"]:
+        column, pattern = operands
+        is_ordered = column.stored_collation in ("binary", "pg_text") and '"."' in column.sql
+        if is_ordered and scope.unit.is_text_with(pattern.sql, _has_prefix):
+            low, high = (f"pg_like_bound({pattern.sql}, {step})" for step in (0, 1))
+            return f"({condition.sql} AND {column.sql} >= {low} AND {column.sql} < {high})"
     return condition.sql
 
 

@@ -1,6 +1,7 @@
 """What compiled statements call for their own checks, and the signatures of the functions of a connection."""
 
 import json
+import re
 from itertools import product, zip_longest
 
 from quorate.sqlcore.values.signatures import declare, function
@@ -39,6 +40,16 @@ def _row_count(count: int) -> int:
     if count < 0:
         raise sql_error("2201W", "LIMIT and OFFSET must not be negative")
     return count
+
+
+@function()
+def like_bound(pattern: str, step: int = 0) -> str:
+    """Return a text at or below all matches of a pattern, or with the step 1 above them; empty if none is known.
+
+    It ends in a letter or digit whose successor follows it both in the dictionary and by bytes.
+    """
+    found = re.match(r"([^%_\\]*)([0-8a-yA-Y])", pattern)
+    return found[1] + chr(ord(found[2]) + step) if found else ""
 
 
 @function(is_strict=False)
