@@ -149,7 +149,10 @@ class _FloatSums(Aggregate):
             n, x, y = n + 1, x + new_x, y + new_y
             dx, dy, scale = new_x * n - x, new_y * n - y, 1 / (n * (n - 1) or 1)
             xx, yy, xy = xx + dx * dx * scale, yy + dy * dy * scale, xy + dx * dy * scale
-        self.known = _Moments(n, *map(self.finite, (x, y, xx, yy, xy)))
+        # After an overflow this raises an error. After an infinite input, only some results are not numbers.
+        self.known = _Moments(
+            n, x, y, *(one if math.isfinite(one) else self.finite(math.inf) * 0 for one in (xx, yy, xy))
+        )
         try:
             return self.finite(formula(self.known)) if n else None
         except ZeroDivisionError:

@@ -49,7 +49,8 @@ def numeric_sqrt(text: str, scale: int | None = None) -> str:
         raise sql_error("2201F", "cannot take square root of a negative number")
     digits = 2 * leading_group(value)[0] + 1
     scale = inexact_scale(digits, text) if scale is None else scale
-    return rounded(_enough(digits, scale).sqrt(value), scale)
+    # A root can be so near to a tie that only twice its digits show the side.
+    return rounded(_enough(2 * digits, 2 * scale).sqrt(value), scale)
 
 
 @function("exp(numeric) -> numeric")

@@ -130,8 +130,8 @@ def _add_function(names: str, compute: Callable[[float], float], sqlstate: str =
 
 for _name in ("sin", "cos", "tan", "asin", "acos", "atan", "tanh", "asinh", "acosh"):
     _add_function(_name, getattr(math, _name))
-_add_function("cbrt ||/", math.cbrt)
-_add_function("sqrt |/", math.sqrt, "2201F")
+_add_function("cbrt", math.cbrt)
+_add_function("sqrt", math.sqrt, "2201F")
 _add_function("ln", math.log, "2201E")
 _add_function("log log10", math.log10, "2201E")
 _add_function("exp", lambda value: checked(math.exp(value), value, may_be_zero=math.isinf(value)))

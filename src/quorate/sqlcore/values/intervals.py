@@ -180,7 +180,8 @@ def _microseconds_of_interval(text: str) -> int:
 
 
 @function("+(interval, interval) -> interval")
-def _interval_add(left: str, right: str, factor: int = 1) -> str:
+def interval_add(left: str, right: str, factor: int = 1) -> str:
+    """Add a multiple of an interval."""
     return str(read_interval(left).plus(read_interval(right), factor))
 
 

@@ -50,11 +50,17 @@ def _property(name: str, code: int) -> str:
     return str(letters[bisect.bisect(starts, code) - 1])
 
 
+def _word_part(code: int) -> str:
+    """ICU 72 departs from Unicode's rules for words at the colon and `@`, and in Korean, Thai and Lao."""
+    if chr(code) in ":﹕：" or "가" <= chr(code) <= "힣":
+        return "-"
+    return "a" if chr(code) == "@" or (code >> 8 == 0x0E and CATEGORIES[code] == "A") else _property("word", code)
+
+
 CATEGORIES: Final = Translation(partial(_property, "category"))
 """Upper, Lower, Another letter, Mark, Digit, Space, Control, Punctuation, Other, or `-` if unassigned."""
 _CASING: Final = Translation(partial(_property, "casing"))
-# ICU does not join words at a colon.
-_WORD_PARTS: Final = Translation(lambda code: "-" if chr(code) in ":﹕：" else _property("word", code))
+_WORD_PARTS: Final = Translation(_word_part)
 
 
 def is_alphanumeric(character: str) -> bool:
@@ -92,7 +98,7 @@ def _initcap(text: str) -> str:
     text = _with_final_sigmas(text)
     parts = []
     for word in _WORD.finditer(text.translate(_WORD_PARTS)):
-        first = word.end() - len(word[0].lstrip("_e"))
+        first = next((at for at in range(*word.span()) if CATEGORIES[ord(text[at])] not in "PM"), word.start())
         rest = text[first : word.end()]
         parts += text[word.start() : first], rest[:1].translate(table("title")), rest[1:].translate(table("lower"))
     return "".join(parts)

@@ -51,8 +51,9 @@ _SPACING: Final = re.compile(r"(?:[ \t\n\r\f\v]|#[^\n]*+|\(\?#[^)]*+\))*+")
 class Piece(NamedTuple):
     """A part of an expression.
 
-    The detail of a `character` translates text into ones and zeros. That of a `repeat` is its bounds, that of a `group`
-    or `reference` its number, and that of a `look` its operator. There are also `sequence`, `choice`, `start` and `end`.
+    The detail of a `character` translates text into ones and zeros. That of a `repeat` is its bounds, that of a
+    `group` or `reference` its number, and that of a `look` its operator. The other kinds are `sequence`, `choice`,
+    `start` and `end`.
     """
 
     kind: str

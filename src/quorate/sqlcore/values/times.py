@@ -30,7 +30,7 @@ EPOCH: Final = read_moment("1970-01-01")
 STAMPS: Final = ("timestamp", "timestamptz")
 INFINITIES: Final = ("infinity", "-infinity")
 MONTHS: Final = "January February March April May June July August September October November December".split()  # noqa: SIM905
-_MONTH_NUMBERS: Final = {name.lower()[:end]: number for number, name in enumerate(MONTHS, 1) for end in (3, None)}
+MONTH_NUMBERS: Final = {name.lower()[:end]: number for number, name in enumerate(MONTHS, 1) for end in (3, None)}
 # PostgreSQL counts from here, which shows in how it rounds.
 _ORIGIN: Final = read_moment("2000-01-01")
 _DATE: Final = re.compile(
@@ -63,7 +63,7 @@ def _read(text: str, type_name: str) -> tuple[datetime, int, tzinfo]:
     if dated := _DATE.match(rest):
         places = next(places for places in ((1, 3, 4), (5, 6, 7), (10, 8, 9), (13, 12, 11)) if dated[places[0]])
         year, month, number = (dated[place] for place in places)
-        month_number = int(month) if month.isdigit() else _MONTH_NUMBERS.get(month.lower(), 0)
+        month_number = int(month) if month.isdigit() else MONTH_NUMBERS.get(month.lower(), 0)
         day, rest = read_moment(_make_date(int(year), month_number, int(number))), rest[dated.end() :]
     if clock := _CLOCK.match(rest):
         hour = int(clock[1])
