@@ -21,12 +21,14 @@ _OPERATORS: Final = {
 
 def with_term_index(condition: Value, scope: Scope) -> str:
     """Return the text of a condition, which may be false where it would be NULL."""
+    if ranged := _with_prefix_range(condition, scope):
+        return ranged
     for source in scope.sources if condition.call else ():
         prefix = quoted(source.qualifier) + "."
         for index in source.relation.term_indexes if source.relation else ():
             if rows := _candidates(condition, index, prefix, scope):
                 return f"({prefix}_rowid_ IN ({rows}) AND {condition.sql})"
-    return _with_prefix_range(condition, scope)
+    return condition.sql
 
 
 def _has_prefix(pattern: str) -> bool:
@@ -42,7 +44,7 @@ def _with_prefix_range(condition: Value, scope: Scope) -> str:
         if is_ordered and scope.unit.is_text_with(pattern.sql, _has_prefix):
             low, high = (f"pg_like_bound({pattern.sql}, {step})" for step in (0, 1))
             return f"({condition.sql} AND {column.sql} >= {low} AND {column.sql} < {high})"
-    return condition.sql
+    return ""
 
 
 def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -> str:
