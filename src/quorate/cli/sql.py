@@ -43,6 +43,9 @@ def sql(
     source: Annotated[Path | None, typer.Option("--import", help="Copy this SQLite file into the database.")] = None,
     target: Annotated[Path | None, typer.Option("--export", help="Copy the database into this SQLite file.")] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the tables or the file that exist.")] = False,
+    upgrade: Annotated[
+        bool, typer.Option("--upgrade", help="Give the database SQL format 2, which earlier clients cannot open.")
+    ] = False,
     activity: Annotated[
         bool, typer.Option("--activity", help="Show open transactions, waits, slow statements and sizes.")
     ] = False,
@@ -53,12 +56,19 @@ def sql(
     """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
     from quorate.api import connect_sync
     from quorate.cli.sql_activity import show_or_end
-    from quorate.cli.sql_databases import copy_file, is_in_ranges, opened, refuse_file_as_input, warn_if_new
+    from quorate.cli.sql_databases import (
+        copy_file,
+        is_in_ranges,
+        opened,
+        refuse_file_as_input,
+        upgrade_database,
+        warn_if_new,
+    )
     from quorate.sql import DatabaseScript, Script, Shell, connect
 
     copies = [one for one in (source, target) if one is not None]
-    if len(copies) + (script is not None or batch > 0) + activity + (ended is not None) > 1:
-        raise UsageError("give only one of these: statements, --import, --export, --activity, --end")
+    if len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1:
+        raise UsageError("give only one of these: statements, --import, --export, --upgrade, --activity, --end")
     if encrypt and target is None:
         raise UsageError("--encrypt needs --export")
     if replace and not copies:
@@ -76,11 +86,15 @@ def sql(
                 raise UsageError(
                     f"{keyspace} is a keyspace in ranges, but files need a database: NAME --keyspace {keyspace}"
                 )
+            if upgrade:
+                raise UsageError(f"{keyspace} is a keyspace in ranges; name its database: NAME --keyspace {keyspace}")
             tables = connect(db.ranges(keyspace), autocommit=True)
             _run(tables, keyspace, script, show, lambda name: Script(tables, name, batch))
             return
-        database = stack.enter_context(opened(db, keyspace, place, access))
-        if copies:
+        database = stack.enter_context(opened(db, keyspace, place, access, is_typed=upgrade))
+        if upgrade:
+            upgrade_database(database)
+        elif copies:
             copy_file(
                 database, copies[0], imports=source is not None, replace=replace, key=backup_key, encrypts=encrypt
             )

@@ -29,9 +29,11 @@ def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
 
 
 @contextmanager
-def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access) -> Iterator[sql.Database]:
+def opened(
+    db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access, *, is_typed: bool = False
+) -> Iterator[sql.Database]:
     """Open a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
-    options: dict[str, Any] = {"isolation_level": None}
+    options: dict[str, Any] = {"isolation_level": None, "dialect": "postgresql" if is_typed else None}
     with ExitStack() as stack:
         if db is None:
             options |= api.connection_options(name)
@@ -65,6 +67,21 @@ def size_bytes(database: sql.Database) -> int:
     """Return the size of a database; 0 if it does not exist."""
     size: int = database.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchone()[0]
     return size
+
+
+def upgrade_database(database: sql.Database) -> None:
+    """Give the database of a typed connection format 2, and report what has changed."""
+    from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
+
+    if not size_bytes(database):
+        raise UsageError(f"there is no database {database.name!r}")
+    echo(f"{database.name} has SQL format 2; upgraded tables: {', '.join(upgrade(database)) or 'none'}")
+    if left := untyped_columns(database._catalog()):
+        echo(
+            f"note: {len(left)} columns, such as {left[-1]}, work as before, because their types need the models or "
+            "untyped SQL uses them; see docs/sql-schemas.md",
+            err=True,
+        )
 
 
 def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:

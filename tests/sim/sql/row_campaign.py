@@ -258,10 +258,13 @@ class RowCampaign(RowBed):
 
     # -- the run --------
 
+    def create(self, sql):
+        sql.executescript(SCHEMA)
+
     async def main(self, transaction_count):
         await asyncio.sleep(3)
         async with self.client() as db:
-            await self.in_thread(db, lambda sql: sql.executescript(SCHEMA) and None)
+            await self.in_thread(db, self.create)
         for host in self.hosts:
             host.start(lambda env, host=host: self.work(env, host))
         while self.counts["ok"] < transaction_count:
@@ -314,7 +317,7 @@ class RowCampaign(RowBed):
             assert all(item in last[key][2] for kind, key, item in steps if kind == "append"), "an append was lost"
 
 
-def run_row_campaign(seed, monkeypatch, transaction_count=200, has_faults=True):
+def run_row_campaign(seed, monkeypatch, transaction_count=200, has_faults=True, kind=RowCampaign):
     """Run one seed until this many transactions have committed, and return the counts of outcomes and faults."""
     with World(seed, patch=True) as world, monkeypatch.context() as patches:
         if has_faults:
@@ -323,6 +326,6 @@ def run_row_campaign(seed, monkeypatch, transaction_count=200, has_faults=True):
         patches.setattr(versions, "RECENT_COUNT_MAX", 6)
         patches.setattr(commits, "BRANCH_ROW_COUNT", 12)
         patches.setattr(messages, "ROW_COUNT_MAX", 10)
-        campaign = RowCampaign(world, seed, has_faults)
+        campaign = kind(world, seed, has_faults)
         world.run(campaign.main(transaction_count), timeout=seconds(600))
     return campaign.counts

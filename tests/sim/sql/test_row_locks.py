@@ -69,7 +69,8 @@ class Stage(RowBed):
 
         def work(sql):
             sql.execute("BEGIN")
-            sql.execute(before).fetchall()
+            for text in before.split(";"):
+                sql.execute(text).fetchall()
             time.sleep(1)
             try:
                 for text in after.split(";"):

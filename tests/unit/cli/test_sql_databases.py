@@ -156,3 +156,12 @@ def test_an_interrupted_copy_changes_nothing_and_an_export_is_one_snapshot(db, s
         write = "INSERT INTO notes DEFAULT VALUES"
         sql.export_file(connection, tmp_path / "out.db", progress=lambda *_: other.executescript(write))
     assert content(tmp_path / "out.db") == content(path)
+
+
+def test_an_upgrade_reports_what_it_has_changed_and_left(shell):
+    assert "there is no database" in str(shell("--upgrade").exception)
+    shell("CREATE TABLE t (name varchar(5), span bigint); INSERT INTO t VALUES ('B', 1), ('a', 2)")
+    first, second = shell("--upgrade"), shell("--upgrade")
+    assert first.stdout == second.stdout.replace("none", "t") == "app has SQL format 2; upgraded tables: t\n"
+    assert "t.span" in first.stderr
+    assert shell("SELECT name FROM t ORDER BY 1").stdout.split() == ["name", "a", "B"]

@@ -19,6 +19,7 @@ from quorate.sql.dbapi.errors import CLOSED, translated
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Scratch
 from quorate.sql.dbapi.statements import Columns, Statement, StatementWatch
+from quorate.sqlcore import TYPED_MARK
 
 LEGACY_TRANSACTION_CONTROL = -1
 
@@ -480,8 +481,10 @@ class Connection(sqlite3.Connection):
         """Yield the statements that would create this database again."""
         from sqlite3.dump import _iterdump  # type: ignore[attr-defined]
 
-        self._opened()
-        return _iterdump(self, **options)
+        (cursor := self.cursor()).row_factory = None
+        is_typed = cursor.execute("PRAGMA application_id").fetchall() == [(TYPED_MARK,)]
+        mark = [f"PRAGMA application_id = {TYPED_MARK};"] * is_typed
+        return (line for lines in (mark, _iterdump(self, **options)) for line in lines)
 
     def serialize(self, *, name: str = "main") -> bytes:
         """Return the database as the bytes of an SQLite file."""

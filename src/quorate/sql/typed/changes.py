@@ -84,13 +84,15 @@ def _stored(terms: Sequence[nodes.Term], columns: Sequence[TypedColumn], scope: 
 
 
 def _check_writable(column: TypedColumn) -> None:
-    if column.is_generated or column.is_always_identity:
+    if column.is_generated or column.identity == "always":
         raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
 
 
 def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
     query, names = change.rows, change.target.column_names
     columns = _columns(table, names) if names else list(table.columns.values())
+    if change.overrides_identity:
+        columns = [one._replace(identity=one.identity and "by default") for one in columns]
     if query is None:  # SQLite allows no ON CONFLICT after DEFAULT VALUES
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):

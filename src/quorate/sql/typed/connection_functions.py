@@ -20,6 +20,7 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.syntax import Reader
@@ -27,7 +28,6 @@ from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
 from quorate.sqlcore.values import library
 from quorate.sqlcore.values.types import sql_error
 
-ENTRIES: Final = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {}.sqlite_schema"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 

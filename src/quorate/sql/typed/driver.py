@@ -24,10 +24,11 @@ from quorate.sql.dbapi.parameters import bindable
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, statements_in, words_of
 from quorate.sql.typed import nodes
-from quorate.sql.typed.connection_functions import ENTRIES, NeedsTurnError, table_of_ids
+from quorate.sql.typed.connection_functions import NeedsTurnError, table_of_ids
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
+from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.sequences import define_sequence
 from quorate.sql.typed.syntax import Reader, unsupported

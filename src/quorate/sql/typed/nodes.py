@@ -234,6 +234,7 @@ class Change:
     target: FromItem
     common: list[CommonTable]
     rows: Query | None = None
+    overrides_identity: bool = False
     conflicts: list[OnConflict] = field(default_factory=list)
     assignments: Assignments = field(default_factory=list)
     origin: FromItem | Join | None = None

@@ -7,6 +7,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
+from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
 from quorate.sqlcore.values import library
 from quorate.sqlcore.values.signatures import Signature
@@ -97,6 +98,8 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
 def assigned(value: Value, column: TypedColumn) -> str:
     """Return what a column stores for a value."""
     sql = coerced(value, column.type, "assignment", f'column "{column.name}"').sql
+    if column.identity and not _IS_INTEGER(sql):
+        return f"coalesce({sql}, pg_null_identity({literal(column.name)}))"
     return column.form.write.format(sql) if column.form and sql != "NULL" else sql
 
 

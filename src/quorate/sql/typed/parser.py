@@ -184,7 +184,7 @@ class Parser(TermParser):
         if verb == "insert":
             change.target.alias = self.name() if self.take("as") else ""
             change.target.column_names = self._names()
-            self.take("overriding system value")
+            change.overrides_identity = bool(self.take("overriding system value"))
             change.rows = None if self.take("default values") else self.query()
             while self.take("on conflict"):
                 change.conflicts.append(self._conflict())

@@ -31,7 +31,8 @@ class TypedColumn(NamedTuple):
     is_generated: bool = False
     # Whether SQLite has another default, so that an INSERT has to name the column.
     has_old_default: bool = False
-    is_always_identity: bool = False
+    # "always" if a statement cannot give its value. With any other text, SQLite would generate one in place of NULL.
+    identity: str = ""
 
 
 class TermIndex(NamedTuple):

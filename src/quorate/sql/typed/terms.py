@@ -221,9 +221,26 @@ def _membership(term: Operation, scope: Scope) -> Value:
     )
 
 
+def _listed_constants(array: Term) -> list[Term]:
+    """Return the items of ARRAY[...], which is how PostgreSQL prints IN; none for any other array."""
+    if isinstance(array, nodes.Cast) and array.type.is_array:
+        return [nodes.Cast(one, array.type.element, array.name) for one in _listed_constants(array.term)]
+    items = array.operands if isinstance(array, Operation) and array.name == "array" else []
+    for item in items:
+        inner = item
+        while isinstance(inner, nodes.Cast) and not inner.type.is_array:
+            inner = inner.term
+        if not isinstance(inner, nodes.Constant):
+            return []
+    return items
+
+
 def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
     is_membership = term.operator == ("<>" if term.is_all else "=")
+    if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
+        found = _membership(Operation("in", [term.left, *items]), scope)
+        return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
         rows = scope.rows(term.right.query)
         rows = rows.plain() if is_membership else rows.wrapped()

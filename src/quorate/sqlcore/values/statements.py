@@ -36,6 +36,11 @@ def _is_single(row_count: int) -> bool:
 
 
 @function()
+def _null_identity(column: str) -> int:
+    raise sql_error("23502", f'null value in column "{column}" violates not-null constraint; DEFAULT generates an id')
+
+
+@function()
 def _row_count(count: int) -> int:
     if count < 0:
         raise sql_error("2201W", "LIMIT and OFFSET must not be negative")

@@ -251,6 +251,8 @@ class Alteration:
         else:
             if one.is_valid:
                 validate(editor, self._name, table.constraints[-1])
+            elif one.check:  # SQLite does not look for the functions in a text that is replaced
+                editor.query(f"SELECT 1 FROM {quoted(self._name)} WHERE {table.constraints[-1].stored} LIMIT 0")
             editor.rewrite_table(table)
 
     def release_key(self, name: str, *, cascades: bool) -> None:

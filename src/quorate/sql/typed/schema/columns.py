@@ -167,7 +167,7 @@ def typed_column(column: ColumnDefinition) -> TypedColumn:
         (column.default and stored.default) or "NULL",
         is_generated=bool(column.generated),
         has_old_default=bool(stored.default and not column.default),
-        is_always_identity=column.identity == "always",
+        identity=column.identity * (column.is_typed and not column.is_nullable),
     )
 
 

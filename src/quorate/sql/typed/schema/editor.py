@@ -21,7 +21,10 @@ from quorate.sqlcore.values.types import sql_error
 
 T = TypeVar("T")
 
-_ENTRIES: Final = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {}.sqlite_schema"
+ENTRIES: Final = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {}.sqlite_schema"
+_KEYS: Final = """SELECT list.name, part.name, part.desc, lower(part.coll)
+    FROM pragma_index_list(?) AS list, pragma_index_xinfo(list.name) AS part
+    WHERE origin <> 'c' AND part.key ORDER BY 1, seqno"""
 
 
 class DefinitionSite(Protocol):
@@ -91,7 +94,7 @@ class Editor:
         """The schema with the changes so far."""
         if self._catalog is None:
             schemas = ["main"] if self.engine.db_filename("temp") is None else ["main", "temp"]
-            rows = self.query(" UNION ALL ".join(map(_ENTRIES.format, schemas)))
+            rows = self.query(" UNION ALL ".join(map(ENTRIES.format, schemas)))
             self._catalog = Catalog(map(SchemaEntry._make, rows), self._hints)
         return self._catalog
 
@@ -166,7 +169,10 @@ class Editor:
         self.settle(table.name)
         text = self.storable(table_text(table))
         if f"CREATE TABLE {text}" != self.catalog.by_name[folded(table.name)].sql:
+            keys = self.query(_KEYS, (table.name,))
             self.rewrite(table.name, f"CREATE TABLE {text}")
+            if self.query(_KEYS, (table.name,)) != keys:
+                raise sql_error("0A000", f'the keys of "{table.name}" cannot be kept; copy its rows into a new table')
 
     def settle(self, name: str) -> None:
         """Bring the notes of a table and its indexes up to date, if SQLite has renamed a column."""

@@ -203,4 +203,7 @@ class DefinitionParser(Parser):
                 self.enclosed_text()
         part = replace(part, is_descending=self.take("asc", "desc") == "desc")
         part = replace(part, nulls=self.take("nulls first", "nulls last").removeprefix("nulls "))
-        return replace(part, operator=self.next()) if has_operator and self.expect("with") else part
+        if has_operator and self.expect("with"):
+            while not part.operator or self.word not in (",", ")"):
+                part = replace(part, operator=part.operator + self.next())
+        return part

@@ -10,6 +10,7 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlcore.values.types import sql_error
@@ -100,9 +101,11 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
         return replace(column, default="", stored=replace(column.stored, declared="integer", default=""))
     if column.default:
         return column
-    name = quoted(chosen_name(table.name, [column.name], "seq"))
+    was_rowid = column.stored.declared == "integer"
+    taken = [*all_sequences(editor.query), chosen_name(table.name, [column.name], "seq") * was_rowid]
+    name = quoted(chosen_name(table.name, [column.name], "seq", {*map(folded, taken)}))
     editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
-    if column.stored.declared == "integer":
+    if was_rowid:
         editor.site.define(f"ALTER SEQUENCE {name} RESTART {last_id(editor, table.name) + 1}")
     column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))
     return with_compiled_values(editor, table, column)

@@ -101,6 +101,7 @@ def _constant(editor: Editor, sql: str) -> str:
     tokens = Tokens(sql)
     calls = {tokens.name(place - 1) for place in tokens.closing}
     if any(map(_VOLATILE.fullmatch, calls)) or calls & {*_CLOCKS, *editor.tx.space.own_words}:
+        editor.query(f"SELECT {sql} LIMIT 0")  # otherwise only the next INSERT would find an unknown function
         return ""
     return literal(editor.query(f"SELECT {sql}")[0][0]).strip("()")
 

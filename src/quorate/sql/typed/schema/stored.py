@@ -53,6 +53,8 @@ class _TableReader:
         name, first = self.tokens.spelled(start), self.tokens.find(_OF_COLUMN, start + 1, end)
         facts = self._read_clauses(name, first, end)
         stored = StoredColumn(self._text(start + 1, first), **facts)
+        if folded(stored.declared) == "integer" and self.tokens.find(("desc",), first, end) < end:
+            stored = replace(stored, declared="int")  # it is not the rowid, but would become it with the key moved
         column = note_after(self.tokens, start, ColumnDefinition)
         column = column or ColumnDefinition(name, default=stored.default, is_typed=False, is_sparse=True)
         if not column.is_typed:
@@ -110,8 +112,7 @@ class _TableReader:
         elif column:
             found, order = replace(found, columns=(column,)), tokens[after] in ("asc", "desc")
             counts = kind == "primary key" and "autoincrement" in tokens.words[at:end]
-            # INTEGER PRIMARY KEY DESC is not the rowid, but would become it as a constraint of the table.
-            parts = f"{quoted(column)} DESC, " * (tokens[after] == "desc") + quoted(column)
+            parts = quoted(column) + " DESC" * (tokens[after] == "desc")
             stored = f"({parts}{' AUTOINCREMENT' * counts}){self._on_conflict(after + order)}"
         else:
             found, closing = replace(found, columns=self._names(after)), tokens.closing[after]
@@ -132,7 +133,7 @@ class _TableReader:
             constraints.append(replace(one, name=own_name, check=check, columns=names))
             if one.kind == "primary key" and len(one.columns) == 1 and "rowid" not in options:
                 key = columns[folded(names[0])]
-                if folded(key.stored.declared) == "integer" and " DESC, " not in one.stored:
+                if folded(key.stored.declared) == "integer":
                     columns[folded(key.name)] = replace(key, identity=key.identity or "by default", is_nullable=False)
         for key_name, column in columns.items() if self.renames else ():
             if column.is_typed:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, typed_column
 from quorate.sql.typed.schema.conversions import convert, keeps_form, untyped_user, with_typed_expressions
 from quorate.sql.typed.schema.editor import Editor
@@ -35,6 +36,12 @@ def upgrade(connection: Any) -> list[str]:
     before = {*map(tuple, connection.execute(query))}
     connection.execute("ALTER DATABASE UPGRADE")
     return sorted(name for name, _ in {*map(tuple, connection.execute(query))} - before if name != "sqlite_sequence")
+
+
+def untyped_columns(catalog: Catalog) -> list[str]:
+    """Return the columns that an upgrade has left as they were, each after its table."""
+    tables = (one for one in map(catalog.describe, catalog.names()) if one and one.kind == "table")
+    return [f"{table.name}.{one.name}" for table in tables for one in table.columns if not one.is_typed]
 
 
 def run_upgrade(editor: Editor) -> None:
