@@ -194,7 +194,7 @@ def test_asynchronous_sessions_wait_for_rows_without_blocking_the_loop(engine, p
         (sa.BigInteger, {}, {"sqlite_autoincrement": True}, True),
         (sa.Integer, {"sqlite_on_conflict_primary_key": "IGNORE"}, {}, True),
         (sa.Integer, {"autoincrement": False}, {}, False),
-        (sa.Integer, {}, {"sqlite_with_rowid": False}, False),
+        (sa.Integer, {}, {"sqlite_with_rowid": False}, True),
         (sa.Text, {}, {}, False),
     ],
 )
@@ -202,7 +202,8 @@ def test_generated_keys_do_not_reuse_ids(engine, kind, column, table, is_generat
     made = sa.Table("made", sa.MetaData(), sa.Column("an (id)", kind, primary_key=True, **column), **table)
     with engine.begin() as connection:
         made.create(connection)
-        assert ("AUTOINCREMENT" in str(sa.schema.CreateTable(made).compile(engine))) == is_generated
+        stored = connection.scalar(text("SELECT sql FROM sqlite_schema WHERE name = 'made'"))
+        assert ("AUTOINCREMENT" in stored) == is_generated
         assert isinstance(sa.inspect(connection).get_columns("made")[0]["type"], kind)
     for number in [1, 2] * is_generated:
         assert run(engine, made.insert().returning(made)) == run(engine, made.delete().returning(made)) == [number]
@@ -226,6 +227,6 @@ def test_alembic_rebuilds_a_table_and_keeps_its_children_and_its_ids(engine):
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "AUTOCOMMIT"])
 def test_a_table_to_which_rows_refer_cannot_be_dropped(engine, level):
-    with pytest.raises(exc.IntegrityError, match="rows of cards refer to it"):
+    with pytest.raises(exc.InternalError, match='"cards" depends on it'):
         Account.__table__.drop(engine.execution_options(isolation_level=level))
     assert free(engine, Account) == free(engine, Card) == [1, 2]

@@ -1,4 +1,4 @@
-"""Runs pytest in the sdist of SQLAlchemy, whose set-up for SQLite then also applies to our dialects."""
+"""Runs pytest in the sdist of SQLAlchemy, whose set-up for SQLite and PostgreSQL then also applies to our dialects."""
 
 import importlib
 import sys
@@ -7,39 +7,40 @@ import pytest
 from sqlalchemy import event
 from sqlalchemy.dialects import registry
 
-from quorate.sql.alchemy import Dialect
+from quorate.sql.alchemy.engines import QuorateDialect
 
-LOCKS_ROWS = sys.argv[1] == "rows"
+BACKEND = sys.argv[1]
+# What docs/sqlalchemy.md lists as missing, by the names that the suite has for it.
+MISSING = """schemas schema_create_delete cross_schema_fk_reflection default_schema_name_switch materialized_views
+    two_phase_transactions time_timezone fetch_ties hstore citext range_types multirange_types"""
 
 
-class OneSchema:
-    """Leaves out the second schema, because a connection with an attached file locks the database instead of rows."""
-
+class MissingFeatures:
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self):
         from sqlalchemy.testing import config, exclusions
 
-        type(config.requirements).schemas = exclusions.closed()
+        for name in MISSING.split():
+            setattr(type(config.requirements), name, exclusions.closed())
 
 
 def load_provisioning(_dialect):
     provision = importlib.import_module("sqlalchemy.testing.provision")
-    importlib.import_module("sqlalchemy.dialects.sqlite.provision")
-    attach = provision.post_configure_engine.fns["sqlite"]
+    importlib.import_module(f"sqlalchemy.dialects.{BACKEND}.provision")
+    QuorateDialect.load_provisioning = classmethod(lambda _dialect: None)
+    configure_usual = provision.post_configure_engine.fns.pop(BACKEND)
+    if BACKEND == "postgresql":  # these read the views of PostgreSQL's server
+        del provision.drop_all_schema_objects_pre_tables.fns[BACKEND], provision.prepare_for_drop_tables.fns[BACKEND]
 
     @provision.post_configure_engine.for_db("sqlite")
     def configure(url, engine, follower):
-        if LOCKS_ROWS:
-            return
-        attach(url, engine, follower)
+        configure_usual(url, engine, follower)
         # The second schema is a local file. Unless it is exempt from syncs, SQLite wants one atomic commit for both.
         event.listen(engine, "connect", lambda connection, _: connection.execute("PRAGMA test_schema.synchronous=OFF"))
 
-    Dialect.load_provisioning = classmethod(lambda _dialect: None)
 
-
-Dialect.load_provisioning = classmethod(load_provisioning)
-if LOCKS_ROWS:  # the suite chooses its set-up and its tests by the "sqlite" in the URL
-    registry.register("sqlite.quorate", "quorate.sql.alchemy.concurrent", "ConcurrentDialect")
-    registry.register("sqlite.quorate_async", "quorate.sql.alchemy.concurrent", "AsyncConcurrentDialect")
-sys.exit(pytest.main(sys.argv[2:], plugins=[OneSchema()] if LOCKS_ROWS else []))
+QuorateDialect.load_provisioning = classmethod(load_provisioning)
+# The suite chooses its set-up and its tests by the first word of the URL.
+registry.register("postgresql.quorate", "quorate.sql.alchemy.concurrent", "ConcurrentDialect")
+registry.register("postgresql.quorate_async", "quorate.sql.alchemy.concurrent", "AsyncConcurrentDialect")
+sys.exit(pytest.main(sys.argv[2:], plugins=[MissingFeatures()] if BACKEND == "postgresql" else []))

@@ -3,6 +3,7 @@
 from quorate.sql.alchemy.asynchronous import AsyncDialect
 from quorate.sql.alchemy.dialect import Dialect
 from quorate.sql.alchemy.handlers import exactly_once, on_commit
+from quorate.sql.alchemy.old_tables import upgrade_tables
 from quorate.sql.alchemy.sessions import connection_of
 
-__all__ = ["AsyncDialect", "Dialect", "connection_of", "exactly_once", "on_commit"]
+__all__ = ["AsyncDialect", "Dialect", "connection_of", "exactly_once", "on_commit", "upgrade_tables"]

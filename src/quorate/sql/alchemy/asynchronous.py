@@ -11,6 +11,7 @@ from sqlalchemy.util import await_only
 
 from quorate.sql import dbapi, open_async
 from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.engines import QuorateDialect
 
 
 class _Cursor:
@@ -108,15 +109,13 @@ class _ExecutionContext(SQLiteExecutionContext):
         return self._dbapi_connection.cursor(server_side=True)
 
 
-class AsyncDialect(Dialect):
+class AsyncQuorateDialect(QuorateDialect):
     """Connects with `quorate.sql.open_async`."""
 
     driver = "quorate_async"
-    supports_statement_cache = True
     is_async = True
     has_terminate = True
     supports_server_side_cursors = True
-    execution_ctx_cls = _ExecutionContext
 
     @classmethod
     def get_pool_class(cls, url: URL) -> type[Pool]:
@@ -140,3 +139,10 @@ class AsyncDialect(Dialect):
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         cursor.start(function)
+
+
+class AsyncDialect(AsyncQuorateDialect, Dialect):
+    """The dialect `sqlite+quorate` for `create_async_engine`."""
+
+    supports_statement_cache = True
+    execution_ctx_cls = _ExecutionContext

@@ -1,77 +1,94 @@
-"""The dialect `quorate`, whose transactions behave as those of PostgreSQL.
+"""The dialect `quorate`: SQLAlchemy's SQL for PostgreSQL, on a typed connection.
 
-Its `name` stays "sqlite", by which Alembic and other libraries choose their SQL.
+Its `name` is "postgresql", by which Alembic, `with_variant` and other libraries choose their SQL.
 """
 
+import threading
 from collections.abc import Callable
-from contextlib import closing
 from typing import Any, Final
 
-from sqlalchemy import URL, exc
+from sqlalchemy import URL, Table, TextClause, exc
+from sqlalchemy.dialects.postgresql.base import PGDialect
 
-from quorate.api import connection_options, parse_isolation
-from quorate.sql import dbapi
-from quorate.sql._frameworks import needs_transaction, table_dropped_by
-from quorate.sql.alchemy import drops
-from quorate.sql.alchemy.asynchronous import AsyncDialect
-from quorate.sql.alchemy.compilers import DECLARED_KEY_TYPE, SchemaCompiler, StatementCompiler
-from quorate.sql.alchemy.dialect import Dialect
+from quorate.api import parse_isolation
+from quorate.sql._frameworks import needs_transaction
+from quorate.sql.alchemy.asynchronous import AsyncQuorateDialect
+from quorate.sql.alchemy.compilers import COLUMN_TYPES, NamePreparer, ResultContext, StatementCompiler
+from quorate.sql.alchemy.engines import QuorateDialect
+from quorate.sql.alchemy.old_tables import TypeHints
+from quorate.sql.alchemy.reflection import CatalogReflection
+from quorate.sql.typed.syntax import Generated, unsupported
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 
 
-class ConcurrentDialect(Dialect):
+def _is_generated(context: Any) -> bool:
+    statement = getattr(getattr(context, "compiled", None), "statement", None)
+    while (inner := getattr(statement, "element", None)) is not None:
+        statement = inner  # `text().columns()` and `from_statement` only wrap a text
+    return statement is not None and not isinstance(statement, TextClause)
+
+
+class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):
     """Locks rows, and is read committed by default."""
 
     supports_statement_cache = True
+    supports_native_decimal = True
+    supports_virtual_generated_columns = False
+    default_paramstyle = "qmark"
     statement_compiler = StatementCompiler
-    ddl_compiler = SchemaCompiler
+    preparer = NamePreparer
+    execution_ctx_cls = ResultContext
+    colspecs = COLUMN_TYPES
+
+    _backslash_escapes = False
+    _hints = TypeHints()
+    _hints_lock = threading.RLock()
 
     @classmethod
     def get_async_dialect_cls(cls, url: URL) -> Any:
         """Make the same URL work with `create_async_engine`."""
         return AsyncConcurrentDialect
 
-    def connect(self, *args: Any, **options: Any) -> Any:
-        """Open a connection."""
-        source = options.get("source")
-        if source is not None and not (isinstance(source, str) and "isolation" in connection_options(source)):
-            options.setdefault("isolation", "read committed")
-        return super().connect(*args, **options)
+    def create_connect_args(self, url: URL) -> Any:
+        """Return the arguments of `connect`."""
+        arguments, options = super().create_connect_args(url)
+        return arguments, options | {"dialect": "postgresql"}
 
     def _check_kind(self, database: Any) -> None:
         if database.isolation is None:
-            raise exc.ArgumentError('an engine for quorate:// needs connections with isolation="read committed"')
+            raise exc.ArgumentError('an engine for quorate:// needs connections with dialect="postgresql"')
+        if database._typed is None:  # from a `creator`
+            database._become_typed()
 
-    def _run(self, cursor: Any, statement: str, execute: Callable[[dbapi.Cursor], object]) -> None:
-        def run(inner: Any) -> None:
-            database = inner.connection
-            # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
-            if database.isolation_level is not None and not database.in_transaction and needs_transaction(statement):
-                database._begin_for_caller("BEGIN")
-            if table := table_dropped_by(statement):
-                drops.drop_table(database, table, lambda: execute(inner))
-            else:
-                execute(inner)
-            database._confirm_base()  # SQLAlchemy would not wrap an error of `rowcount`
+    def _get_server_version_info(self, connection: Any) -> tuple[int, ...]:
+        return (15, 0)
 
-        self._start(cursor, run)
+    def _set_backslash_escapes(self, connection: Any) -> None:
+        """Do nothing: strings always follow the standard."""
 
-    def _call(self, dbapi_connection: Any, function: Callable[[Any], object]) -> None:
-        """Call a function with the synchronous connection, in its thread."""
-        with closing(dbapi_connection.cursor()) as cursor:
-            self._start(cursor, lambda inner: function(inner.connection))
+    def _note_table(self, table: Any) -> None:
+        if isinstance(table, Table):
+            with self._hints_lock:
+                self._hints = self._hints.including(table, self)
 
-    def do_commit(self, dbapi_connection: Any) -> None:
-        """Commit the transaction."""
-        if self._database_of(dbapi_connection) in drops.dropped:
-            self._call(dbapi_connection, drops.check_drops)
-        dbapi_connection.commit()
+    def _execute(self, database: Any, statement: str, context: Any, send: Callable[[str], object]) -> None:
+        database._type_hints = self._hints
+        # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
+        if database.isolation_level is not None and not database.in_transaction and needs_transaction(statement):
+            database._begin_for_caller("BEGIN")
+        send(Generated(statement) if _is_generated(context) else statement)
 
-    def do_rollback(self, dbapi_connection: Any) -> None:
-        """Undo the transaction."""
-        super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]
-        drops.dropped.pop(self._database_of(dbapi_connection), None)
+    def _ask(self, connection: Any, function: Callable[[Any], Any]) -> Any:
+        """Like `_call`, for a connection of SQLAlchemy. Its transaction begins and its errors are wrapped as usual."""
+        self._ensure_has_table_connection(connection)
+        if not connection.in_transaction():
+            connection._autobegin()
+        self._database_of(connection.connection)._type_hints = self._hints
+        try:
+            return self._call(connection.connection, function)
+        except BaseException as error:  # noqa: BLE001  (it is raised again)
+            connection._handle_dbapi_exception(error, None, None, None, None)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the levels of PostgreSQL."""
@@ -89,18 +106,29 @@ class ConcurrentDialect(Dialect):
         database = self._database_of(dbapi_connection)
         return self._levels.get(database) or database.isolation.upper()
 
-    def get_columns(self, connection: Any, table_name: str, schema: str | None = None, **options: Any) -> Any:
-        """Return the columns of a table, and its generated key with the type that it was declared with."""
-        columns = super().get_columns(connection, table_name, schema, **options)  # type: ignore[no-untyped-call]
-        if sum(bool(column["primary_key"]) for column in columns) != 1:
-            return columns
-        definition = self._get_table_sql(connection, table_name, schema, **options)  # type: ignore[no-untyped-call]
-        if not (found := DECLARED_KEY_TYPE.search(definition or "")):
-            return columns
-        return [one | {"type": self.ischema_names[found[1]]()} if one["primary_key"] else one for one in columns]
+    def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
+        """Return whether the level is AUTOCOMMIT."""
+        return dbapi_conn.isolation_level is None
+
+    def set_readonly(self, connection: Any, value: object) -> None:
+        """Apply the option `postgresql_readonly`."""
+        connection.execute(f"PRAGMA query_only = {int(bool(value))}")
+
+    def get_readonly(self, connection: Any) -> bool:
+        """Return whether writes are refused."""
+        return bool(connection.execute("PRAGMA query_only").fetchone()[0])
+
+    def set_deferrable(self, connection: Any, value: object) -> None:
+        """Refuse the option `postgresql_deferrable`."""
+        if value:
+            raise unsupported("postgresql_deferrable", "use the level REPEATABLE READ")
+
+    def do_begin_twophase(self, connection: Any, xid: Any) -> None:
+        """Refuse."""
+        raise unsupported("two-phase commit")
 
 
-class AsyncConcurrentDialect(ConcurrentDialect, AsyncDialect):
+class AsyncConcurrentDialect(AsyncQuorateDialect, ConcurrentDialect):
     """The same for `create_async_engine`."""
 
     supports_statement_cache = True

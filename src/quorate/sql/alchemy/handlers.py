@@ -11,7 +11,7 @@ from sqlalchemy import Engine, NullPool
 
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts
-from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.databases.joined_sources import joining
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -24,7 +24,7 @@ def _engines_of(source: Any) -> list[Engine]:
     options = getattr(getattr(source, "session_factory", source), "kw", {"bind": source})
     binds = filter(None, [options.get("bind"), *(options.get("binds") or {}).values()])
     engines = [getattr(bind, "sync_engine", bind) for bind in binds]
-    if not engines or not all(isinstance(one, Engine) and isinstance(one.dialect, Dialect) for one in engines):
+    if not engines or not all(isinstance(one, Engine) and isinstance(one.dialect, QuorateDialect) for one in engines):
         raise UsageError(f"expected an engine for quorate://, or a sessionmaker that is bound to one, got {source!r}")
     return engines
 

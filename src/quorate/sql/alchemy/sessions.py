@@ -8,7 +8,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_s
 from sqlalchemy.orm import Session, scoped_session
 
 from quorate.kernel.errors import UsageError
-from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.engines import QuorateDialect
 
 
 @overload
@@ -26,7 +26,7 @@ def connection_of(session: Any) -> Any:
     if isinstance(session, AsyncSession | AsyncConnection):
         return session.run_sync(connection_of)
     connection = session.connection() if isinstance(session, Session) else session
-    if not isinstance(connection, Connection) or not isinstance(connection.dialect, Dialect):
+    if not isinstance(connection, Connection) or not isinstance(connection.dialect, QuorateDialect):
         raise UsageError(f"expected a session or connection of an engine for quorate://, got {session!r}")
     if not connection.in_transaction():  # without one, `commit` of SQLAlchemy would do nothing
         connection.begin()

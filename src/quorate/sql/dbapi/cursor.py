@@ -119,7 +119,7 @@ class Cursor(sqlite3.Cursor):
                 with suppress(sqlite3.Error), connection._using() as engine:
                     self._statement.prepare(engine)
             columns = self._columns = self._statement.columns
-        return described(columns, connection._detect_types) if columns else None
+        return described(columns, connection._detect_types, is_typed=bool(connection._typed)) if columns else None
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         """Run one statement, up to its first row."""
@@ -199,7 +199,7 @@ class Cursor(sqlite3.Cursor):
         connection, (rows, columns, self._rowcount) = self.connection, outcome
         self._rows, self._columns, self._is_named = iter(rows), columns, False
         self._next_row = next(self._rows, None)
-        detect_types = connection._detect_types
+        detect_types = 0 if connection._typed else connection._detect_types
         self._converters = converters_of(columns, detect_types) if detect_types and columns else _NO_CONVERTERS
         self._lastrowid = connection.engine.last_insert_rowid()
         return self

@@ -12,7 +12,7 @@ from typing import Any
 from quorate.sql.dbapi.statements import Columns
 from quorate.sqlcore import temporary_failure
 
-Description = tuple[tuple[str, None, None, None, None, None, None], ...]
+Description = tuple[tuple[str, Any, None, None, None, None, None], ...]
 Converters = list[tuple[int, Callable[[bytes], Any]]]
 
 _TYPE_IN_NAME = re.compile(r"\[([^\[\]]*)\]")
@@ -22,8 +22,10 @@ _SPOOL_MEMORY_BYTES = 4 << 20
 
 
 @lru_cache(_CACHED_COUNT)
-def described(columns: Columns, detect_types: int) -> Description:
-    """Return the `description` of a cursor."""
+def described(columns: Columns, detect_types: int, *, is_typed: bool = False) -> Description:
+    """Return the `description` of a cursor. That of a typed connection has the names of the types."""
+    if is_typed:
+        return tuple((name, kind, None, None, None, None, None) for name, kind in columns)
     names = [name for name, _ in columns]
     if detect_types & sqlite3.PARSE_COLNAMES:
         names = [name.partition("[")[0].removesuffix(" ") if "[" in name else name for name in names]

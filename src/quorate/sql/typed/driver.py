@@ -81,7 +81,8 @@ class TypedDriver:
 
     def _known(self) -> TypedSchema | None:
         if number := self._own_number():
-            return self._own if self._own and self._own.number == number else None
+            own, hints = self._own, self._connection._type_hints
+            return own if own and own.number == number and (not hints or own.catalog.hints == hints) else None
         shared: TypedSchema | None = self._space.session.store.typed_schemas.get(self._connection._type_hints)
         return shared
 

@@ -84,7 +84,7 @@ class Prepared:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
         self.order, self.pinned = compiled.order, compiled.pinned
-        self.columns: tuple[tuple[str, None], ...] = tuple((one.name, None) for one in compiled.columns)
+        self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
         decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
 
         def decoded(row: Sequence[Any]) -> tuple[Any, ...]:
@@ -97,7 +97,7 @@ class Prepared:
         self.decode: Callable[[Any], Any] | None = decoded if decoders else None
         if parsed.explanation:
             names = ["QUERY PLAN"] if parsed.explanation == "explain" else ["id", "parent", "notused", "detail"]
-            self.columns, self.decode = tuple((name, None) for name in names), lambda row: row[-len(names) :]
+            self.columns, self.decode = tuple((name, DYNAMIC.name) for name in names), lambda row: row[-len(names) :]
 
 
 class NeedsEngineError(Exception):

@@ -6,14 +6,14 @@ from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore.values.signatures import SIGNATURES
 from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
 _OF_POSTGRESQL: Final = (
-    "#> #>> #- # @> <@ @@ @?? && ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~*"
+    "#> #>> #- # @> <@ @@ @?? && ? ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~*"
     " <-> <<-> <<<-> <->> <->>> %> %>> <% <<% <<= >>= ^@"
 )
 _RANKS: Final = {
@@ -97,10 +97,6 @@ class TermParser(Reader, ABC):
             if (word == "not" and self.peek() not in _PREDICATES) or (word == "at" and self.peek() != "time"):
                 break
             term = self._continued(term, word, rank)
-        if word == "?":
-            self._only_generated(
-                "the operator ?", "jsonb_exists(a, b), jsonb_exists_any(a, b) or jsonb_exists_all(a, b)"
-            )
         return term
 
     def _continued(self, left: Term, word: str, rank: int) -> Term:
@@ -116,7 +112,7 @@ class TermParser(Reader, ABC):
         if rank in (_AT, _COLLATE, _SUFFIX):
             return self._suffix(left)
         self.place += 1
-        name = _SYNONYMS.get(word, word).replace("??", "?")
+        name = _SYNONYMS.get(word, word).replace("??", "?") + (self.take("|", "&") if word == "?" else "")
         if self._is_handwritten and word in _FOREIGN_OPERATORS:
             self._only_generated(f"the operator {name}", _call_for(name))
         return self._binary(name, left, rank)
@@ -175,16 +171,14 @@ class TermParser(Reader, ABC):
         if word != "[":
             return FunctionCall("timezone", [self.expression(_COLLATE), left])
         self._only_generated("a subscript", "subscript(a, 1) or array_slice(a, 1, 2)")
-        indexes, is_slice = list[Term](), False
-        while not indexes or self.take("["):
-            indexes.append(Constant(1) if self.word == ":" else self.expression())
+        bounds, is_slice = list[Term](), False
+        while not bounds or self.take("["):
+            bounds += [Constant(1), Constant(1) if self.word == ":" else self.expression()]
             if self.take(":"):
-                indexes.append(Constant(2**31 - 1) if self.word == "]" else self.expression())
+                bounds[-2:] = [bounds[-1], Constant(2**31 - 1) if self.word == "]" else self.expression()]
                 is_slice = True
             self.expect("]")
-        if is_slice and len(indexes) > 2:
-            raise unsupported("a slice in several dimensions")
-        return Operation("array_slice" if is_slice else "subscript", [left, *indexes])
+        return Operation("array_slice", [left, *bounds]) if is_slice else Operation("subscript", [left, *bounds[1::2]])
 
     def _cast(self, term: Term) -> Term:
         start, target = self.place, self.type()

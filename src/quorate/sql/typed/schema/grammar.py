@@ -81,6 +81,7 @@ class DefinitionParser(Parser):
         enum = Reader(self.source(start)).table_name() if kind.element == DYNAMIC else ""
         if "serial" in self.words[start] and not enum:
             column = replace(column, identity="serial", is_nullable=False)
+        column = replace(column, is_varchar=not kind.modifiers and self.words[start] in ("varchar", "character"))
         return replace(column, type=kind, enum=enum, labels=(), collation=self.collation(), is_typed=True)
 
     def with_generation(self, column: ColumnDefinition) -> ColumnDefinition:

@@ -37,6 +37,8 @@ class ColumnDefinition(Part, frozen=True):
 
     name: str
     type: SqlType = DYNAMIC
+    # Whether text without a length was declared as VARCHAR, which Alembic compares.
+    is_varchar: bool = False
     is_nullable: bool = True
     default: str = ""
     generated: str = ""

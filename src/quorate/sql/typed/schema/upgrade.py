@@ -104,4 +104,5 @@ def _typed(editor: Editor, table: str, column: ColumnDefinition) -> ColumnDefini
         text = compile_expression(f"CAST(CAST({quoted(column.name)} AS {kind}) AS text)", _source(column)).sql
         [(value,)] = editor.query(f"SELECT {text} FROM (SELECT {default} AS {quoted(column.name)})")
         default = "" if value is None else literal(value)
+    column = replace(column, is_varchar=folded(stored.declared) == "varchar")
     return with_resolved_type(editor, replace(column, type=kind, default=default, collation=collation, is_typed=True))

@@ -1,0 +1,80 @@
+"""Tables of the dialect `sqlite+quorate`. Only their models tell a UUID from text, or an interval from a time."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from sqlalchemy import Column, Connection, Dialect, Enum, MetaData, Sequence, Table, exc, func, select
+
+from quorate.kernel.errors import UsageError
+from quorate.sqlcore import folded
+
+_HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
+
+
+class TypeHints(frozenset[tuple[tuple[str, str], str]]):
+    """The types of columns, by table and name. Connections with equal hints share their compiled statements."""
+
+    @cached_property
+    def _by_column(self) -> dict[tuple[str, str], str]:
+        return dict(self)
+
+    def __call__(self, table: str, column: str) -> str | None:
+        """See `Hints`."""
+        return self._by_column.get((folded(table), folded(column)))
+
+    def including(self, table: Table, dialect: Dialect) -> "TypeHints":
+        """Add what the old declarations of a table hide. If that is new, add its whole metadata at once."""
+
+        def hidden(*tables: Table) -> dict[tuple[str, str], str]:
+            return {key: name for key, name in _types_in(tables, dialect) if name in _HIDDEN_TYPES}
+
+        if self.issuperset(hidden(table).items()):
+            return self
+        return TypeHints((self._by_column | hidden(*table.metadata.tables.values(), table)).items())
+
+
+def _types_in(tables: Iterable[Table], dialect: Dialect) -> Iterator[tuple[tuple[str, str], str]]:
+    for table in tables:
+        for column in table.columns:
+            with suppress(exc.CompileError):  # the column has no type
+                yield (folded(table.name), folded(column.name)), column.type.compile(dialect)
+
+
+def upgrade_tables(connection: Connection, metadata: MetaData) -> list[str]:
+    """Give the tables of `sqlite+quorate://` the types, checks and sequences of their models, and return their names.
+
+    This is a part of the connection's transaction. Afterwards the database has SQL format 2.
+    """
+    from quorate.sql.typed.schema.upgrade import upgrade  # the old dialect does not need the compiler
+
+    dialect: Any = getattr(connection, "dialect", None)
+    if not isinstance(connection, Connection) or not hasattr(dialect, "_hints"):
+        raise UsageError(f"expected a connection of an engine for quorate://, got {connection!r}")
+
+    def convert(database: Any) -> list[str]:
+        database._type_hints = TypeHints(_types_in(metadata.tables.values(), dialect))
+        return upgrade(database)
+
+    connection.exec_driver_sql("SELECT 1")  # begins the transaction
+    changed: list[str] = dialect._ask(connection, convert)
+    for table in metadata.tables.values():
+        for column in table.columns if table.name in changed else ():
+            _add_named_objects(connection, column)
+    return changed
+
+
+def _add_named_objects(connection: Connection, column: Column[Any]) -> None:
+    names, kind = connection.dialect.identifier_preparer, column.type._unwrapped_dialect_impl(connection.dialect)
+    alter = f"ALTER TABLE {names.format_table(column.table)} ALTER {(name := names.format_column(column))}"
+    if isinstance(kind, Enum) and kind.native_enum:
+        kind.create(connection, checkfirst=True)
+        enum = kind.compile(connection.dialect)
+        connection.exec_driver_sql(f"{alter} TYPE {enum} USING CAST({name} AS {enum})")
+    if isinstance(sequence := column.default, Sequence) and not sequence.optional:
+        connection.exec_driver_sql(f"{alter} DROP IDENTITY IF EXISTS")
+        sequence.create(connection, checkfirst=True)
+        highest = select(func.max(column)).scalar_subquery()
+        first = func.greatest(highest + 1, sequence.next_value())
+        connection.execute(select(func.setval(names.format_sequence(sequence), first, False)))  # noqa: FBT003

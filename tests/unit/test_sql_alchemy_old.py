@@ -1,0 +1,156 @@
+"""Decimals and migrations in the dialect `sqlite+quorate://`, and its tables through `quorate://`."""
+
+import uuid
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+
+import pytest
+import sqlalchemy as sa
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
+from sqlalchemy import exc, func, orm, select
+from sqlalchemy.dialects.sqlite import insert
+
+import quorate.sync
+from quorate import sql
+from quorate.sql.alchemy import upgrade_tables
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+DIME = Decimal("0.1")
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Line(Base):
+    __tablename__ = "lines"
+    id = sa.Column(sa.Integer, primary_key=True)
+    amount = sa.Column(sa.Numeric(12, 2))
+    total = sa.Column(sa.Numeric(12, 2))
+    name = sa.Column(sa.String(5), unique=True)
+    token = sa.Column(sa.Uuid, index=True)
+    at = sa.Column(sa.DateTime(timezone=True))
+    wait = sa.Column(sa.Interval)
+    mood = sa.Column(sa.Enum("sad", "glad", name="mood"))
+    data = sa.Column(sa.JSON)
+    __table_args__ = (sa.CheckConstraint(amount * 3 == total, name="thrice"),)
+
+
+@pytest.fixture(scope="module")
+def db():
+    with quorate.sync.open(":memory:") as opened:
+        yield opened
+
+
+@pytest.fixture
+def place(db, request):
+    return {"source": db, "name": request.node.name[5:45]}
+
+
+@pytest.fixture
+def old(place):
+    with sa.create_engine("sqlite+quorate://", connect_args=place, poolclass=sa.NullPool).connect() as connection:
+        Base.metadata.create_all(connection)
+        yield connection
+
+
+@pytest.fixture
+def new(place):
+    with sa.create_engine("quorate://", connect_args=place, poolclass=sa.NullPool).connect() as connection:
+        yield connection
+
+
+def test_arithmetic_on_decimals_is_exact(old, place):
+    old.execute(sa.insert(Line), [{"amount": DIME, "total": 3 * DIME}] * 3)
+    amount = Line.amount
+    for expression, value in [
+        (amount + amount + DIME, "0.3"),
+        (Line.total - amount, "0.2"),
+        (Line.total / amount, "3"),
+        (Line.total // amount, "3"),
+        (Line.total % Decimal("0.2"), "0.1"),
+        (func.round(amount * Decimal("26.75"), 2), "2.68"),
+        (func.sum(amount), "0.3"),
+        (func.sum(amount).over(), "0.3"),
+        (func.avg(amount) * 3, "0.3"),
+    ]:
+        assert old.scalar(select(expression == Decimal(value))), str(expression)
+    old.commit()
+    with closing(sql.open(**place)) as plain:  # the check needs none of the dialect's functions
+        assert plain.execute("UPDATE lines SET amount = 0.2, total = 0.6").rowcount == 3
+
+
+def test_computed_values_are_stored_with_the_places_of_their_column(old):
+    with orm.Session(old) as session:
+        session.add_all([Line(id=number, amount=10) for number in (1, 2, 3, 4)])
+        for number in (1, 2):  # the second statement comes from the cache
+            session.execute(sa.update(Line).filter_by(id=number).values(amount=Line.amount / (3 * number)))
+        session.get(Line, 3).amount = Line.amount / 3
+        session.execute(insert(Line).values(id=4).on_conflict_do_update(["id"], set_={"amount": Line.amount / 3}))
+        session.execute(insert(Line).values(amount=sa.literal(DIME) / 3))
+        assert old.exec_driver_sql("SELECT amount FROM lines").scalars().all() == [3.33, 1.67, 3.33, 3.33, 0.03]
+
+
+@pytest.mark.filterwarnings("ignore:Skipped unsupported reflection", "ignore:.*[Uu]nnamed CHECK")
+def test_batch_mode_keeps_checks_indexes_and_triggers(old):
+    run, operations = old.exec_driver_sql, Operations(MigrationContext.configure(old))
+    run("CREATE TABLE users (mail TEXT, age INTEGER CHECK (age > 0), gone TEXT CHECK (gone <> ''))")
+    run("CREATE UNIQUE INDEX by_mail ON users (lower(mail))")
+    run("CREATE INDEX by_gone ON users (lower(gone))")
+    run("CREATE TRIGGER noted AFTER INSERT ON users BEGIN INSERT INTO lines (name) VALUES (new.mail); END")
+    with operations.batch_alter_table("users") as table:
+        table.alter_column("mail", new_column_name="address")
+        table.drop_column("gone")
+    run("INSERT INTO users VALUES ('ann', 1)")
+    for row in [("ANN", 1), ("bob", 0)]:
+        with pytest.raises(exc.IntegrityError):
+            run("INSERT INTO users VALUES (?, ?)", row)
+    # A migration may have made up for the losses itself.
+    with operations.batch_alter_table("users", table_args=[sa.CheckConstraint("age >= 0")]) as table:
+        table.alter_column("age", nullable=False)
+    run("CREATE UNIQUE INDEX by_mail ON users (lower(address))")
+    run("INSERT INTO users VALUES ('bob', 0)")
+    assert old.scalars(select(Line.name)).all() == ["ann", "bob"]
+
+
+def test_old_tables_work_through_the_new_dialect_before_and_after_their_upgrade(old, new):
+    row = {
+        "amount": DIME,
+        "token": uuid.UUID(int=2**127),
+        "at": datetime(2020, 1, 2, 3, tzinfo=UTC),
+        "wait": timedelta(days=2, microseconds=5),
+        "mood": "sad",
+    }
+
+    def add_and_read(connection, count):
+        with orm.Session(connection) as session, session.begin():
+            session.add_all([Line(**row, data={"a": [1]}) for _ in range(2)])
+        found = new.execute(select(Line).filter_by(**row).where(Line.data["a"][0].as_integer() == 1)).mappings()
+        assert [{name: one[name] for name in row} for one in found] == [row] * count
+        new.commit()
+
+    old.commit()
+    add_and_read(old, 2)
+    add_and_read(new, 4)
+    assert old.scalar(select(func.count(Line.id)).filter_by(**row)) == 4
+    old.commit()
+    with new.begin():
+        assert upgrade_tables(new, Base.metadata) == ["lines"]
+    add_and_read(new, 6)
+    assert compare_metadata(MigrationContext.configure(new), Base.metadata) == []
+    assert upgrade_tables(new, Base.metadata) == []
+    with pytest.raises(exc.IntegrityError):
+        old.execute(sa.insert(Line).values(name="too long"))
+
+
+def test_upgrade_continues_the_ids_with_a_sequence(old, new):
+    table = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, sa.Sequence("t_id_seq"), primary_key=True))
+    table.create(old)
+    old.execute(table.insert().values(id=7))
+    old.commit()
+    upgrade_tables(new, table.metadata)
+    assert new.scalar(table.insert().returning(table.c.id)) == 8
