@@ -33,7 +33,7 @@ def opened(
     db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access, *, is_typed: bool = False
 ) -> Iterator[sql.Database]:
     """Open a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
-    options: dict[str, Any] = {"isolation_level": None, "dialect": "postgresql" if is_typed else None}
+    options: dict[str, Any] = {"isolation_level": None, "dialect": "postgresql" if is_typed else "sqlite"}
     with ExitStack() as stack:
         if db is None:
             options |= api.connection_options(name)
