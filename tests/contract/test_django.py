@@ -111,7 +111,9 @@ def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(p
 def test_the_engine_that_locks_the_database_keeps_its_guarantees(probe):
     probe.environment["PROBE_ENGINE"] = "quorate.django.db"
 
-    output = probe.run("test", "probe.turns", "probe.check_database.Writers", "probe.check_tasks.Enqueue")
+    output = probe.run(
+        "test", "probe.turns", "probe.check_both_engines", "probe.check_database.Writers", "probe.check_tasks.Enqueue"
+    )
 
     assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 11
 

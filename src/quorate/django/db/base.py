@@ -5,12 +5,16 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteFeatures
+from django.db.models.expressions import Col
 from django.utils.asyncio import async_unsafe
 
 import quorate.sql
 from quorate.api import connection_options
+from quorate.django.db import decimals, deferred_keys
 from quorate.django.db.client import DatabaseClient
+from quorate.django.db.compiler import places_of
 from quorate.django.db.creation import DatabaseCreation
+from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import Location, locate_database
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
@@ -46,6 +50,22 @@ class DatabaseFeatures(SQLiteFeatures):
     supports_aggregate_order_by_clause = True
     # Django would try it in a transaction, for which each new thread would wait.
     supports_json_field = True
+    supports_deferrable_unique_constraints = True
+    supports_nulls_distinct_unique_constraints = True
+
+
+class _Operations(sqlite.DatabaseOperations):
+    compiler_module = "quorate.django.db.compiler"
+
+    def get_decimalfield_converter(self, expression: Any) -> Any:
+        if isinstance(expression, Col) or (places := places_of(expression)) is None:
+            return super().get_decimalfield_converter(expression)
+        return lambda value, *_: None if value is None else decimals.rounded(decimals.decimal_of(value), places)
+
+
+class _Introspection(sqlite.DatabaseIntrospection):
+    def get_table_list(self, cursor: Any) -> list[Any]:
+        return [one for one in super().get_table_list(cursor) if one.name != deferred_keys.TABLE]
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
@@ -55,6 +75,9 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     client_class = DatabaseClient
     creation_class = DatabaseCreation
     features_class = DatabaseFeatures
+    introspection_class = _Introspection
+    ops_class = _Operations
+    SchemaEditorClass = DatabaseSchemaEditor
     transaction_mode: str | None
     # A block that begins by reading could not write once another one has committed. So blocks take turns.
     _default_transaction_mode: str | None = "IMMEDIATE"
@@ -90,10 +113,14 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Open the database. All connections of a process share one client and one cache of pages."""
         connection = quorate.sql.open(self.location.url, **conn_params)
         self._forget_tasks()
-        sqlite.register_functions(connection)
+        self._prepare(connection)
         for command in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
             connection.execute(command).close()
         return connection
+
+    def _prepare(self, connection: Any) -> None:
+        sqlite.register_functions(connection)
+        decimals.register(connection)
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""
