@@ -49,6 +49,7 @@ class Database(dbapi.Connection):
     # in new ones.
     _type_hints: Callable[[str, str], str | None] | None = None
     _text_collation = ""
+    _time_zone = ""
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name, self._cached_statement_count = session.store.name, cached_statements

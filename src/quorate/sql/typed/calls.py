@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.local_times import ZONE, local_call
 from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
 from quorate.sql.typed.overloads import choose
 from quorate.sql.typed.scopes import Scope
@@ -63,7 +64,9 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
         return Value(f"({''.join(one.sql for one in arguments[:-1])} {name} {arguments[-1].sql})", DYNAMIC)
     form, given, result = resolved(name, arguments)
     texts, template = [one.sql for one in given], form.template if given else form.template.replace(", {all}", "")
-    sql = template.format(*texts, all=", ".join(texts), types=_types(given))
+    sql = (ZONE.get() and local_call(name, form, texts)) or template.format(
+        *texts, all=", ".join(texts), types=_types(given)
+    )
     is_bytewise = result == TEXT.name and any(one.collation == "binary" for one in given)
     return Value(sql, SqlType(result), collation="binary" * is_bytewise, call=(form, given))
 

@@ -25,6 +25,7 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, statements_in, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import NeedsTurnError, table_of_ids
+from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
@@ -59,6 +60,7 @@ class TypedConnection(Driven, Protocol):
 
     _type_hints: Hints | None
     _text_collation: str
+    _time_zone: str
     _statements: dict[str, Statement]
 
     def _statement(self, sql: str) -> Statement: ...
@@ -120,7 +122,7 @@ class TypedDriver:
         def prepare(schema: TypedSchema) -> tuple[TypedSchema, Prepared]:
             while True:
                 try:
-                    return schema, schema.prepared(engine, parsed, *bound)
+                    return schema, schema.prepared(engine, parsed, *bound, self._connection._time_zone)
                 except NeedsEngineError as missing:
                     schema.learn(engine, missing.args[0])
 
@@ -128,7 +130,7 @@ class TypedDriver:
         # Beside local tables, the driver runs a write outside of a transaction without showing a version first.
         if known is not None and not is_doubtful and (self.driver.tx is not None or not known.number):
             with contextlib.suppress(NeedsEngineError, sqlite3.Error):
-                return known, known.prepared(engine, parsed, *bound)
+                return known, known.prepared(engine, parsed, *bound, self._connection._time_zone)
         return self._on_current(prepare)
 
     def translated(self, error: Exception) -> Exception:
@@ -156,7 +158,7 @@ class TypedDriver:
         if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
             if parameters:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
-            with self._as_one():
+            with self._as_one(), in_zone(self._connection._time_zone):
                 self.define(sql)
             return Outcome((), ())
         if verb in _ADVICE:

@@ -10,6 +10,7 @@ import apsw
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
+from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
@@ -133,13 +134,14 @@ class TypedSchema:
         self._of_engine[name] = Relation(table, columns) if rows else None
 
     def prepared(
-        self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any]
+        self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        for one in (variants := self._statements.get(key := (parsed.text, types), [])):
+        for one in (variants := self._statements.get(key := (parsed.text, types, zone), [])):
             if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
                 return one
-        one = Prepared(engine, parsed, compile_tree(parsed.tree, self, types, values))
+        with in_zone(zone):
+            one = Prepared(engine, parsed, compile_tree(parsed.tree, self, types, values))
         if self._length > _KEPT_LENGTH_MAX:
             self._statements, self._length = {}, 0
         self._statements[key] = [one, *variants[:_VARIANT_COUNT_MAX]]

@@ -30,6 +30,7 @@ _MODULES: Final = (
     "times",
     "time_fields",
     "pictures",
+    "session_times",
     "aggregates",
     "statements",
     "percentiles",

@@ -53,7 +53,7 @@ def _zone_of_input(text: str) -> tzinfo:
     return zone_named(text or "utc")
 
 
-def _read(text: str, type_name: str) -> tuple[datetime, int, tzinfo]:
+def _read(text: str, type_name: str, default_zone: str = "") -> tuple[datetime, int, tzinfo]:
     """Return the day, the microseconds since its start, and the zone."""
     rest, day, elapsed_us = text.strip(SPACES), EPOCH, 0
     if rest.lower() in {"now", "today", "tomorrow", "yesterday"}:
@@ -77,7 +77,7 @@ def _read(text: str, type_name: str) -> tuple[datetime, int, tzinfo]:
         rest and not rest[0].isalpha() and not _OFFSET.fullmatch(rest)
     ):
         raise invalid_input(type_name, text, "22007")
-    return day, elapsed_us, _zone_of_input(rest)
+    return day, elapsed_us, _zone_of_input(rest or default_zone)
 
 
 def _elapsed_us(hour: int, minute: int, microseconds: int) -> int:
@@ -96,11 +96,11 @@ def time_us(text: str) -> int:
     return ((int(text[:2]) * 60 + int(text[3:5])) * 60 + int(text[6:8])) * SECOND_US + int(text[9:].ljust(6, "0"))
 
 
-def _parser(type_name: str) -> Converter:
+def _parser(type_name: str, default_zone: str = "") -> Converter:
     def parse(text: str) -> str:
         if (word := text.strip(SPACES).lower()) in INFINITIES:
             return word
-        day, elapsed_us, zone = _read(text, type_name)
+        day, elapsed_us, zone = _read(text, type_name, default_zone)
         if type_name == "date":
             return str(day.date())
         moment = shifted(day, Interval(0, 0, elapsed_us))
