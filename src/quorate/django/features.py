@@ -1,14 +1,19 @@
-"""What the backend `quorate.django` can do beyond SQLite."""
+"""Where the backend `quorate.django` can do more or less than PostgreSQL."""
 
-from quorate.django.db import base as serial
+from django.db import DataError, ProgrammingError
+
+from quorate.django.dialect import PostgresFeatures
 
 
-class DatabaseFeatures(serial.DatabaseFeatures):
-    """Adds row locks."""
+class DatabaseFeatures(PostgresFeatures):
+    """See the module."""
 
-    has_select_for_update = True
-    has_select_for_update_nowait = True
-    has_select_for_update_of = True
-    has_select_for_update_skip_locked = True
-    has_select_for_no_key_update = True
-    test_db_allows_multiple_connections = True
+    minimum_database_version = None
+    closed_cursor_error_class = ProgrammingError
+    prohibits_null_characters_in_text_exception = DataError, "cannot contain NUL"
+    supports_virtual_generated_columns = True
+    can_introspect_materialized_views = False
+    supports_tablespaces = False
+    supported_explain_formats = frozenset(["TEXT"])
+    create_test_procedure_without_params_sql = create_test_procedure_with_int_param_sql = None
+    test_collations = dict.fromkeys(("deterministic", "non_default", "virtual"), "C")  # noqa: RUF012

@@ -6,7 +6,8 @@ DIRECTORY = os.environ["SUITE_DIRECTORY"]
 
 
 def database(name):
-    return {"ENGINE": os.environ["SUITE_ENGINE"], "NAME": f"quorate:///{name}?directory={DIRECTORY}/data"}
+    options = {"vendor": vendor} if (vendor := os.environ["SUITE_VENDOR"]) else {}
+    return {"ENGINE": os.environ["SUITE_ENGINE"], "NAME": f"quorate:///{name}?directory={DIRECTORY}/data", "OPTIONS": options}
 
 
 DATABASES = {"default": database("first"), "other": database("second")}

@@ -99,7 +99,7 @@ class Locks(TransactionTestCase):
 
 
 def rebuild_rows(**options):
-    field = models.IntegerField(default=0, null=True)
+    field = models.DecimalField(max_digits=20, decimal_places=0, default=0, null=True)
     field.set_attributes_from_name("value")
     field.model = Row
     for pair in ((Row.value.field, field), (field, Row.value.field)):
@@ -139,7 +139,8 @@ class Migrations(TransactionTestCase):
     def test_a_migration_that_fails_its_last_check_is_rolled_back(self):
         Post.objects.create(row=Row.objects.create())
         with self.assertRaisesMessage(IntegrityError, "probe_post"), connection.schema_editor() as editor:
-            editor.delete_model(Row)
+            Row.objects.create()
+            editor.deferred_sql.append("ALTER TABLE probe_post ADD CHECK (row_id < 0)")
         assert (connection.in_atomic_block, Row.objects.count()) == (False, 1)
         self.assertRaises(IntegrityError, Post.objects.create, row_id=-1)
 
@@ -192,9 +193,16 @@ class Options(SimpleTestCase):
         found = keywords("isolation_level=SERIALIZABLE&timeout=1&idle_timeout=2m", timeout=3)
         assert (found["isolation"], found["timeout"], found["idle_timeout"]) == ("serializable", 3, 120)
 
+    def test_options_of_a_project_on_postgresql_can_stay(self):
+        found = keywords(pool=True, sslmode="prefer", options="-c statement_timeout=500 -c lock_timeout=2min")
+        assert found == keywords(statement_timeout="500ms", timeout="2m")
+
     def test_wrong_options_are_explained(self):
         for query, options, text in [
-            ("", {"sslmode": "require"}, "'sslmode' is unknown"),
+            ("", {"assume_role": "a"}, "'assume_role' is unknown"),
+            ("", {"sslmode": "require"}, "demands TLS"),
+            ("", {"options": "-c search_path=shop"}, "'search_path=shop' in 'options' is not supported"),
+            ("", {"collation": "sv"}, "must be 'C'"),
             ("", {"isolation_level": 4}, "must be one of"),
             ("", {"isolation_level": 1, "isolation": "serializable"}, "give only one"),
             ("timeout=soon", {}, "invalid value 'soon'"),

@@ -1,0 +1,114 @@
+"""The cursor of `quorate.django`, which takes statements and values as Django passes them to psycopg."""
+
+import functools
+import math
+import re
+import sys
+from collections.abc import Iterable, Mapping
+from datetime import datetime, tzinfo
+from decimal import Decimal
+from typing import Any, Final, Self
+
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.models.sql import compiler
+
+from quorate.django.dialect import with_values
+from quorate.sql import _frameworks, dbapi
+from quorate.sql.dbapi.statements import statements_in, words_of
+from quorate.sql.typed.syntax import Generated, unsupported
+
+_GENERATORS: Final = frozenset([compiler.__name__, BaseDatabaseSchemaEditor.__module__])
+_CALLER_COUNT_MAX: Final = 24
+_PLACEHOLDER: Final = re.compile(r"%(?:[%s]|\((.*?)\)s)")
+_QUESTION_MARK: Final = re.compile(r"""(?:\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/)|(\?)""", re.DOTALL)
+_WITHOUT_PARAMETERS: Final = frozenset(["create", "alter", "drop", "comment", "set", "pragma"])
+# What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.
+_EXTENSION_QUERY: Final = "SELECT 1 FROM pg_extension WHERE extname = %s"
+_TYPE_QUERY: Final = "SELECT oid, typarray FROM pg_type WHERE typname = %s"
+
+
+def _is_from_orm() -> bool:
+    """Return whether Django has written the statement that is being run.
+
+    A mark on its text would be lost in the compilers of other libraries, and in wrappers that add a comment.
+    """
+    frame: Any = sys._getframe(2)
+    for _ in range(_CALLER_COUNT_MAX):
+        if frame.f_code.co_name in {"execute_sql", "_alter_field"} and frame.f_globals["__name__"] in _GENERATORS:
+            return True
+        if (frame := frame.f_back) is None:
+            break
+    return False
+
+
+def _with_question_marks(query: str, *, has_operators: bool) -> tuple[str, list[str]]:
+    """Return a statement with the placeholders of a typed connection, and their names if they had any."""
+    if has_operators and "?" in query:
+        query = _QUESTION_MARK.sub(lambda found: "??" if found[1] else found[0], query)
+    if "%%" not in query and "%(" not in query:
+        return query.replace("%s", "?"), []
+    names = list(filter(None, _PLACEHOLDER.findall(query)))
+    return _PLACEHOLDER.sub(lambda found: "%" if found[0] == "%%" else "?", query), names
+
+
+def _as_written(value: Any) -> Any:
+    """Django has psycopg write numbers into the statement, so PostgreSQL takes 1.5 for a decimal and 4 for an integer."""
+    if isinstance(value, float) and math.isfinite(value):
+        return Decimal(float.__repr__(value))
+    return int(value) if isinstance(value, Decimal) and value.as_tuple().exponent == 0 else value
+
+
+def _in_order(params: Any, names: list[str]) -> Any:
+    try:
+        return [params[name] for name in names] if names and isinstance(params, Mapping) else params
+    except KeyError as missing:
+        raise dbapi.ProgrammingError(f"the parameter {missing} has no value") from None
+
+
+def _shown(zone: tzinfo, label: tzinfo | None, value: Any) -> Any:
+    if type(value) is datetime and value.tzinfo:
+        return value.astimezone(zone).replace(tzinfo=label)
+    return type(value)([_shown(zone, label, one) for one in value]) if type(value) in {list, tuple} else value
+
+
+class OrmCursor(dbapi.Cursor):
+    """Without autocommit, it begins a transaction before queries and savepoints too, where `sqlite3` begins none."""
+
+    def show_times_in(self, zone: tzinfo, *, are_aware: bool) -> None:
+        """Convert the times of results, which are otherwise in UTC."""
+        self.row_factory = lambda _, row: _shown(zone, zone if are_aware else None, row)
+
+    def execute(self, query: str, params: Any = None) -> Self:
+        """Run one or several statements."""
+        connection: Any = self.connection
+        if not isinstance(query, str):  # composed with `psycopg.sql`
+            query = query.as_string(None) if hasattr(query, "as_string") else str(query)  # type: ignore[unreachable]
+        if connection.isolation_level is not None and not connection.in_transaction and _frameworks.needs_transaction(query):
+            connection._begin_for_caller("BEGIN")
+        if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
+            query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
+        is_generated, verb = _is_from_orm(), next(words_of(query), "")
+        if params is not None and "%" in query and not is_generated and (verb in _WITHOUT_PARAMETERS or _is_script(query)):
+            query, params = with_values(query, params), None
+        if params is not None:
+            query, names = _with_question_marks(query, has_operators=is_generated or "%s" in query)
+            if isinstance(params := _in_order(params, names), list | tuple) and verb != "insert":
+                params = [_as_written(one) if isinstance(one, (float, Decimal)) else one for one in params]
+        return super().execute(Generated(query) if is_generated else query, params or ())
+
+    def executemany(self, query: str, param_list: Iterable[Any]) -> Self:
+        """Run a statement for each item."""
+        query, names = _with_question_marks(query, has_operators="%s" in query)
+        return super().executemany(query, (_in_order(params, names) for params in param_list))
+
+    def mogrify(self, query: str, params: Any = None) -> str:
+        """Return a statement with its values."""
+        return with_values(query, params)
+
+    def callproc(self, name: str, *_: object) -> None:
+        """Refuse a stored procedure."""
+        raise unsupported(f"the stored procedure {name}", "write it in Python")
+
+
+def _is_script(query: str) -> bool:
+    return ";" in query and sum(any(words_of(one)) for one in statements_in(query)) > 1

@@ -1,0 +1,75 @@
+"""`manage.py quorate_upgrade`."""
+
+from typing import Any
+
+from django.apps import apps
+from django.core.management.base import BaseCommand, CommandError
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, models, router
+from django.db.migrations.executor import MigrationExecutor
+
+from quorate.django.base import DatabaseWrapper
+from quorate.django.column_types import hints_of
+from quorate.django.db import deferred_keys
+from quorate.django.migration_lock import migrating
+from quorate.sql.typed.schema.upgrade import upgrade
+
+
+class Command(BaseCommand):
+    """Brings tables up to date, wholly or not at all."""
+
+    help = "Gives the tables of SQLite and quorate.django.db the types, checks and constraints of quorate.django."
+
+    def add_arguments(self, parser: Any) -> None:
+        """Declare the options."""
+        parser.add_argument("--database", default=DEFAULT_DB_ALIAS, choices=tuple(connections), help="An alias.")
+
+    def handle(self, *, database: str, **_: object) -> None:
+        """Run the command."""
+        connection = connections[database]
+        if not isinstance(connection, DatabaseWrapper):
+            raise CommandError(f'DATABASES[{database!r}] needs "ENGINE": "quorate.django"')
+        try:
+            with migrating(connection, self.stdout.write):
+                changed = _upgrade(connection)
+        except DatabaseError as cause:
+            raise CommandError(f"{cause}. The database is unchanged.") from cause
+        self.stdout.write(f"Upgraded {', '.join(changed)}." if changed else "All tables are up to date.")
+
+
+def _upgrade(connection: DatabaseWrapper) -> list[str]:
+    # The models as the database has them. Those of the code may be ahead, and would round or refuse values.
+    state = MigrationExecutor(connection)._create_project_state(with_applied_migrations=True)
+    known = [
+        one for one in state.apps.get_models(include_auto_created=True) if one._meta.app_label not in state.real_apps
+    ]
+    known += [one for one in apps.get_models(include_auto_created=True) if one._meta.app_label in state.real_apps]
+    found = [
+        model
+        for model in known
+        if model._meta.can_migrate(connection) and router.allow_migrate_model(connection.alias, model)
+    ]
+    with connection.schema_editor() as editor, connection.wrap_database_errors:
+        tables = {model: table for model in found if (table := connection.introspection.describe(model._meta.db_table))}
+        parts = [(model, part) for model, table in tables.items() for part in _without_old_parts(editor, model, table)]
+        editor.execute(f"DROP TABLE IF EXISTS {deferred_keys.TABLE}")
+        connection.connection._type_hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
+        changed = upgrade(connection.connection)
+        for table in tables.values():
+            for column in table.columns:
+                if column.type.name == "timestamp" and not (column.is_typed or column.generated):
+                    names = map(editor.quote_name, (table.name, column.name))
+                    editor.execute("ALTER TABLE {} ALTER COLUMN {} TYPE timestamptz".format(*names), None)
+        for model, part in parts:
+            (editor.add_index if isinstance(part, models.Index) else editor.add_constraint)(model, part)
+    return sorted({*changed, *(tables[model].name for model, _ in parts)})
+
+
+def _without_old_parts(editor: Any, model: Any, table: Any) -> list[Any]:
+    """Remove the constraints and indexes that have SQLite's meaning. Return them, and those that were left out."""
+    existing, parts = {one.name: one for one in (*table.constraints, *table.indexes)}, []
+    for part in (*model._meta.constraints, *model._meta.indexes):
+        if (old := existing.get(part.name)) and not old.is_typed:
+            (editor.remove_index if isinstance(part, models.Index) else editor.remove_constraint)(model, part)
+        if not (old and old.is_typed):
+            parts.append(part)
+    return parts
