@@ -4,9 +4,7 @@ from contextlib import ExitStack
 from typing import Any
 
 from quorate.django.db import deferred_keys
-from quorate.django.db.schema import has_options_of_postgresql
 from quorate.django.dialect import PostgresSchemaEditor
-from django.db import models
 
 
 class DatabaseSchemaEditor(PostgresSchemaEditor):
@@ -23,8 +21,8 @@ class DatabaseSchemaEditor(PostgresSchemaEditor):
             for statement in self.deferred_sql:
                 self.execute(statement, None)
 
-    def _is_collation_deterministic(self, _name: str) -> bool:
-        return True
+    def _create_like_index_sql(self, _model: Any, _field: Any) -> None:
+        """Make no second index, because LIKE can use the ordinary one."""
 
     def _get_sequence_name(self, _table: str, _column: str) -> None:
         """Name none, because the sequence of an identity follows its column."""

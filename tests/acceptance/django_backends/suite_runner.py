@@ -18,7 +18,29 @@ class Result(unittest.TextTestResult):
         self.passed.append(test.id())
 
 
+def leave_out_refused_types():
+    """The tests of `postgres_tests` share tables. Make their columns of ranges and hstore text, so that they exist."""
+    from django.contrib.postgres import fields, operations
+    from postgres_tests import PostgreSQLTestCase
+
+    for field in (
+        fields.HStoreField,
+        *fields.RangeField.__subclasses__(),
+        fields.DecimalRangeField,
+        fields.DateTimeRangeField,
+    ):
+        field.db_type = lambda *_, **__: "text"
+    fields.RangeField.get_prep_value = lambda _, value: value and str(value)
+    operations.HStoreExtension.database_forwards = operations.CITextExtension.database_forwards = lambda *_: None
+    PostgreSQLTestCase.default_text_search_config = "pg_catalog.english"  # it would ask with SHOW
+
+
 class Runner(DiscoverRunner):
+    def setup_databases(self, **options):
+        if "postgres_tests" in settings.INSTALLED_APPS:
+            leave_out_refused_types()
+        return super().setup_databases(**options)
+
     def get_resultclass(self):
         return Result
 

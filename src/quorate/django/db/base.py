@@ -10,14 +10,14 @@ from django.utils.asyncio import async_unsafe
 
 import quorate.sql
 from quorate.api import connection_options
-from quorate.django.db import decimals, deferred_keys
+from quorate.django.db import deferred_keys
 from quorate.django.db.client import DatabaseClient
 from quorate.django.db.compiler import places_of
 from quorate.django.db.creation import DatabaseCreation
 from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import Location, locate_database
 from quorate.kernel.errors import UsageError
-from quorate.sql import dbapi
+from quorate.sql import _decimals, dbapi
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
@@ -60,7 +60,7 @@ class _Operations(sqlite.DatabaseOperations):
     def get_decimalfield_converter(self, expression: Any) -> Any:
         if isinstance(expression, Col) or (places := places_of(expression)) is None:
             return super().get_decimalfield_converter(expression)
-        return lambda value, *_: None if value is None else decimals.rounded(decimals.decimal_of(value), places)
+        return lambda value, *_: None if value is None else _decimals.rounded(_decimals.decimal_of(value), places)
 
 
 class _Introspection(sqlite.DatabaseIntrospection):
@@ -120,7 +120,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _prepare(self, connection: Any) -> None:
         sqlite.register_functions(connection)
-        decimals.register(connection)
+        _decimals.register(connection)
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""

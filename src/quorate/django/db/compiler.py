@@ -1,4 +1,4 @@
-"""Compiles arithmetic on decimals to the functions of `decimals`. Django finds the compilers by their names."""
+"""Compiles arithmetic on decimals to the functions of `sql._decimals`. Django finds the compilers by their names."""
 
 from decimal import Decimal
 from typing import Any, Final
