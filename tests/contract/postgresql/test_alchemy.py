@@ -178,7 +178,7 @@ def test_bad_value_gives_the_error_of_postgresql(engines, values):
 def without_sql(value):
     """PostgreSQL rewrites the expressions of a definition, and Quorate keeps their text."""
     if isinstance(value, dict):
-        skipped = ("default", "sqltext", "expressions", "include_columns")
+        skipped = ("default", "sqltext", "expressions")
         kept = {key: without_sql(one) for key, one in sorted(value.items()) if key not in skipped}
         return {key: one for key, one in kept.items() if one}
     return list(map(without_sql, value)) if isinstance(value, list) else value

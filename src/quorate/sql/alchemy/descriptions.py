@@ -162,7 +162,6 @@ def _index(index: IndexDefinition) -> dict[str, Any]:
         "name": index.name,
         "unique": index.is_unique,
         "column_names": [part.column or None for part in index.parts],
-        "include_columns": list(index.include),
         "dialect_options": options | {"postgresql_include": list(index.include)},
     } | _given(
         expressions=len(index.columns) < len(texts) and texts,

@@ -21,7 +21,7 @@ class _Contents(NamedTuple):
 
     @classmethod
     def of(cls, database: Any) -> "_Contents":
-        rows = database.execute("SELECT name FROM temp.sqlite_schema") if database._has_local_tables() else ()
+        rows = database.execute("SELECT name FROM temp.sqlite_schema AS entry") if database._has_local_tables() else ()
         names = {name for (name,) in rows}
         return cls(database._catalog(), names)
 
