@@ -104,6 +104,10 @@ def test_row_locks_need_the_end_of_the_upgrade_and_then_lose_no_update_beside_ol
             node.start(ROOT)
         with pytest.raises(sqlite3.OperationalError, match=r"row locks.*rollout finalize"), locking:
             locking.execute(ADD)
+        for name, text in (("empty", "CREATE TABLE t (a text)"), ("app", "ALTER DATABASE UPGRADE")):
+            typed = quorate.sql.open(node.connect(), name, dialect="postgresql")
+            with pytest.raises(sqlite3.OperationalError, match="rollout finalize"), contextlib.closing(typed):
+                typed.execute(text)
         require_named(old[0], node.open(0.3), "b6904740")
         require_named(sql.execute, node.open(0.6), f"process {os.getpid()} on")
         sql_client.add(sql, 1)
@@ -134,3 +138,23 @@ def test_both_versions_read_and_collect_records_with_transaction_ids_and_row_log
         assert len(list(db.scan(layout.pages))) == 4 < sum(key.startswith(layout.pages) for key in stored)
         assert ask("SELECT n FROM counter UNION ALL SELECT n FROM history") == "[(3,), (1,), (2,)]"
         assert ask("PRAGMA integrity_check") == "[('ok',)]"
+
+
+def test_format_2_opens_with_its_indexes_intact_and_an_old_client_refuses_it(node, capfd):
+    """The fixture has all keys of a database with each kind of note, and indexes in each collation."""
+    node.start(ROOT)
+    stored = msgspec.msgpack.decode(lzma.decompress((HERE / "sql-database-2.xz").read_bytes()))
+    node.connect().execute("MSET", *itertools.chain(*stored.items()))
+    sql = node.open(dialect="postgresql", isolation_level=None)
+    for _ in range(2):
+        assert sql.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        found = "SELECT name FROM item WHERE ts_match_vq(to_tsvector('english', name), 'dog') ORDER BY mood"
+        assert sql.execute(found).fetchall() == [("Dogs",), ("a dog",)]
+        assert sql.execute("SELECT CAST(total AS text) FROM totals").fetchall() == [("30.80",)]
+        for change, constraint in {"name = 'ÄB'": "one_name", "tags = '{3}'": "apart", "price = -1": "paid"}.items():
+            with pytest.raises(sqlite3.IntegrityError, match=constraint):
+                sql.execute(f"UPDATE item SET {change} WHERE id = 1")
+        sql.execute("ALTER TABLE item ALTER price TYPE numeric(30,2)")
+    with pytest.raises(AssertionError, match="the client has failed"):
+        node.old_client()("SELECT count(*) FROM item")
+    assert "the database has format 2, but this version reads only 1" in capfd.readouterr().err

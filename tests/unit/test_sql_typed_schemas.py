@@ -96,9 +96,12 @@ def test_writers_of_different_rows_do_not_wait_and_the_node_replays_them(site, c
 
 @pytest.mark.parametrize(("key", "length"), [("regexp_replace(a, 'x+', '')", 1), ("lower(a)", 100_000)])
 def test_the_node_returns_rows_whose_functions_may_take_long(site, counts, key, length):
-    site.rows(f"CREATE TABLE t (a text); CREATE INDEX ON t ({key})")
+    site.rows(f"CREATE TABLE t (a text, b text GENERATED ALWAYS AS ({key}) STORED); CREATE INDEX ON t ({key})")
     site.rows("INSERT INTO t VALUES (?)", "y" * length)
     assert (counts["replayed"], site.rows("SELECT length(a) FROM t")) == (0, [(length,)])
+    site.rows("CREATE TABLE u (a text CHECK (a ~ 'y'), at timestamptz DEFAULT now() CHECK (at < now() + '1 h'))")
+    site.rows("INSERT INTO u VALUES ('y')")
+    assert (counts["returned"], counts["replayed"]) == (1, 1)
 
 
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
@@ -212,7 +215,7 @@ def test_terms_stay_right_after_vacuum_in_a_table_without_a_key(site):
 
 
 def test_new_text_columns_can_have_the_order_of_bytes(site):
-    site.typed._text_collation = "C"
+    site.typed = site.open(dialect="postgresql", collation="C", isolation_level=None)
     site.rows("""CREATE COLLATION own (provider = icu, locale = 'en-US'); CREATE TABLE t (a text, b text COLLATE own);
         INSERT INTO t VALUES ('a', 'a'), ('B', 'B')""")
     assert site.rows("SELECT min(a), min(b) FROM t") == [("B", "a")]

@@ -23,7 +23,13 @@ def url(tmp_path_factory):
 
 
 def test_every_keyword_that_can_be_text_is_an_option():
-    assert inspect.signature(sql.open).parameters.keys() - CONNECTION_OPTIONS == {"source", "name", "factory", "uri"}
+    assert inspect.signature(sql.open).parameters.keys() - CONNECTION_OPTIONS == {
+        "source",
+        "name",
+        "factory",
+        "uri",
+        "dialect",
+    }
 
 
 def test_values_get_their_types():

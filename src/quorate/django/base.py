@@ -74,7 +74,6 @@ class DatabaseWrapper(serial.DatabaseWrapper):
     def init_connection_state(self) -> None:
         """Prepare a new connection."""
         super().init_connection_state()
-        self.connection._text_collation = self.settings_dict["OPTIONS"].get("collation", "")
         self.ensure_timezone()
 
     def ensure_timezone(self) -> bool:

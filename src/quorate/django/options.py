@@ -7,7 +7,7 @@ from typing import Any, Final
 from quorate.api import CONNECTION_OPTIONS, parse_isolation
 from quorate.kernel.errors import UsageError
 
-_OWN: Final = ("collation", "factory", "init_command", "transaction_mode", "vendor")
+_OWN: Final = ("factory", "init_command", "transaction_mode", "vendor")
 _OPTIONS: Final = sorted({*CONNECTION_OPTIONS, *_OWN} - {"autocommit", "dialect"})
 # They tune psycopg's connections. Here all connections of a process share one client, which finds the leader itself.
 _WITHOUT_EFFECT: Final = re.compile(
@@ -53,7 +53,7 @@ def keywords_of(in_url: dict[str, Any], options: dict[str, Any], *, has_tls: boo
         raise UsageError(f"the option {unknown[0]!r} is unknown; known are: {', '.join(_OPTIONS)}")
     if (vendor := given.pop("vendor", "sqlite")) not in {"sqlite", "postgresql"}:
         raise UsageError(f"vendor must be 'sqlite' or 'postgresql', got {vendor!r}")
-    if (collation := given.pop("collation", "C")) != "C":
+    if (collation := given.get("collation", "C")) != "C":
         raise UsageError(f"collation must be 'C' for the order of bytes, or be left out, got {collation!r}")
     levels = {_level_of(level) for key in ("isolation", "isolation_level") if (level := given.pop(key, None))}
     if len(levels) > 1:

@@ -32,12 +32,12 @@ def install(engine: apsw.Connection, spend: Callable[[float], bool]) -> None:
 
     def compute(function: Callable[..., Any], *values: Any) -> Any:
         if spend(sum(len(one) for one in values if isinstance(one, str | bytes)) / _COMPUTED_LENGTH + 0.5):
-            raise apsw.InterruptError
+            raise apsw.TooBigError
         return function(*values)
 
     def compare(collation: Callable[[str, str], int], left: str, right: str) -> int:
         if spend((len(left) + len(right)) / _COMPARED_LENGTH + 0.1):
-            raise apsw.InterruptError
+            raise apsw.TooBigError
         return collation(left, right)
 
     for name, function in library.scalar_functions().items():

@@ -55,7 +55,7 @@ class StatementRun:
                 self.rows += engine.execute(text or plan.text, parameters)
                 self.count += engine.changes()
                 space.deferrals.check_statement(engine)
-            if space.deferrals.modes and not (text or recorder.has_failed):
+            if space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
                 last_id = engine.last_insert_rowid()

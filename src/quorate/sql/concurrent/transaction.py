@@ -302,7 +302,7 @@ class RowTransaction:
             yield
             try:
                 space.deferrals.check_statement(space.engine)
-                if space.deferrals.modes:
+                if space.has_own_timing:
                     self._check_all_references()
             except BaseException:
                 if space.engine.in_transaction:

@@ -260,6 +260,12 @@ class Workspace:
             ):
                 replay(self.engine, schema, changes)
 
+    @property
+    def has_own_timing(self) -> bool:
+        """Whether SET CONSTRAINTS makes a foreign key immediate that SQLite may defer."""
+        modes = self.deferrals.modes
+        return bool(modes) and (self.defers_all or not all(modes.values()))
+
     def check_immediate(self, changes: list[RowChange]) -> None:
         """Raise IntegrityError if some changes, which were made, violate a constraint that is not deferred."""
         schema, is_due = self.planner.schema, self.deferrals.is_immediate

@@ -101,6 +101,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     *,
     isolation: str | None = None,
     dialect: str = "sqlite",
+    collation: str = "",
     timeout: TimeSpan | None = None,
     statement_timeout: TimeSpan | None = None,
     idle_timeout: TimeSpan | None = None,
@@ -123,6 +124,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
             it, a writer has the whole database.
         dialect: "postgresql" gives values and functions the meaning that they have there, and implies an isolation
             level. See docs/sql-postgresql.md.
+        collation: With that dialect, "C" gives new text columns the order of bytes, unless they name another one.
         timeout: Time for which a statement waits for a lock: 30 s, or 5 s without `isolation`. A handler has no limit.
         statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql-transactions.md for defaults.
         idle_timeout: Time that a transaction may stay open between statements; 0 for no limit.
@@ -161,7 +163,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     options["autocommit"] = autocommit
     if place.tx is not None:
         owner = _owner(place, place.tx, store, timeout, driven, cached_statements)
-        return _in_dialect(JoinedDatabase(owner, isolation, **options), dialect)
+        return _in_dialect(JoinedDatabase(owner, isolation, **options), dialect, collation)
     options["cached_statements"] = cached_statements
     if not store.is_checked:
         place.run(store.check())
@@ -171,12 +173,13 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     opened = factory(session, check_same_thread=check_same_thread, **options)
     if isinstance(source, App):
         opened._app = source
-    return _in_dialect(opened, dialect)
+    return _in_dialect(opened, dialect, collation)
 
 
-def _in_dialect(opened: Database, dialect: str) -> Database:
+def _in_dialect(opened: Database, dialect: str, collation: str) -> Database:
     if dialect == "postgresql":
         opened._become_typed()
+        opened._text_collation = collation
     return opened
 
 

@@ -114,7 +114,7 @@ class Editor:
         wanted = dict.fromkeys([*names, *(name + messages.REFERENCES for name in names), *keys], messages.WRITE)
         if is_first := not tx.writes_pages:
             self._catalog = None
-            if not space.head.size_bytes:  # fails while nodes may still return to a release without format 2
+            if space.head.format < 2:  # fails while nodes may still return to a release without format 2
                 self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
         self.guarded(lambda: tx.lock_for_definition(wanted))
         if is_first and len(names) < len(tables):
