@@ -8,6 +8,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import Value, coerced, comparable, unified
+from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
@@ -136,7 +137,13 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
         )
     branches = "".join(f" WHEN {condition} THEN {one.sql}" for condition, one in zip(conditions, results, strict=True))
     is_nullable = last.is_nullable or any(one.is_nullable for one in results)
-    return Value(f"(CASE {subject}{branches} ELSE {last.sql} END)", last.type, is_nullable, last.collation, name=last.name or "case")
+    return Value(
+        f"(CASE {subject}{branches} ELSE {last.sql} END)",
+        last.type,
+        is_nullable,
+        last.collation,
+        name=last.name or "case",
+    )
 
 
 def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
@@ -275,6 +282,8 @@ def _operation(term: Operation, scope: Scope) -> Value:
         return Value(f"(NOT {_truth(operands[0], scope).sql})", BOOL)
     if name in ("in", "array"):
         return _membership(term, scope) if name == "in" else _array(operands, scope)
+    if name == "&&" and (overlap := overlap_of(operands)):
+        return scope.value(overlap)
     if name in ("row", "default"):
         raise unsupported(f"{name.upper()} in this place")
     values = [scope.value(one) for one in operands]

@@ -11,6 +11,7 @@ from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.overlaps import DISCRETE_RANGES, RANGES
 from quorate.sql.typed.relations import Relation, TermIndex, TypedColumn
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
@@ -29,8 +30,6 @@ _CLASSES: Final = re.compile(
     r"|(?:gist_)?(?:int[248]|float[48]|numeric|bool|date|time|timestamp|timestamptz|interval|uuid|bytea|text|enum)"
     r"(?:_minmax|_minmax_multi|_bloom)?)_ops"
 )
-_RANGES: Final = {"tstzrange": "timestamptz", "tsrange": "timestamp", "numrange": "numeric"}
-_DISCRETE_RANGES: Final = {"daterange": "date", "int4range": "int4", "int8range": "int8"}
 
 
 def condition_sql(text: str, relation: Relation, row: str = "") -> str:
@@ -178,16 +177,16 @@ def _exclusion_statements(index: IndexDefinition, relation: Relation, keys: list
 def _overlap(part: IndexPart) -> tuple[list[str], str, str] | None:
     """For a range, return its bounds, the test whether two overlap, and the test whether its bounds are reversed."""
     call = (parser := DefinitionParser(part.value)).expression()
-    if part.operator != "&&" or not isinstance(call, nodes.FunctionCall) or call.name not in _RANGES | _DISCRETE_RANGES:
+    if part.operator != "&&" or not isinstance(call, nodes.FunctionCall) or call.name not in RANGES | DISCRETE_RANGES:
         return None
     parser.place = parser.words.index(call.name) + 1
     arguments = parser.enclosed(parser.expression_text)
     found = re.fullmatch(r"'([\[(][\])])'(?:::text)?", "".join(arguments[2:]) or "'[)'")
     if found is None or len(arguments) < 2:
         raise unsupported(part.expression, "give two bounds, and optionally a constant such as '[)'")
-    low, high = (f"CAST({one} AS {(_RANGES | _DISCRETE_RANGES)[call.name]})" for one in arguments[:2])
+    low, high = (f"CAST({one} AS {(RANGES | DISCRETE_RANGES)[call.name]})" for one in arguments[:2])
     bounds, before = [low, high], "<=" if found[1] == "[]" else "<"
-    if call.name in _DISCRETE_RANGES:
+    if call.name in DISCRETE_RANGES:
         bounds, before = [low + " + 1" * ("(" in found[1]), high + " + 1" * ("]" in found[1])], "<"
     # NULL is no bound. A range that does not begin before its own end is empty.
     test = " AND ".join(f"coalesce({one}{{0}} {before} {other}{{1}}, true)" for one, other in ("ab", "ba", "aa", "bb"))
