@@ -1,4 +1,4 @@
-"""Migrations of the backend `quorate.django`. The connection takes the definitions that Django writes for PostgreSQL."""
+"""Migrations of `quorate.django`. The connection takes the definitions that Django writes for PostgreSQL."""
 
 from contextlib import ExitStack
 from typing import Any
@@ -30,9 +30,9 @@ class DatabaseSchemaEditor(PostgresSchemaEditor):
     def _delete_unique_sql(self, model: Any, name: str, **options: Any) -> Any:
         """`quorate.django.db` makes some constraints as indexes, and its earlier releases left some out."""
         table = None if self.collect_sql else self.connection.introspection.describe(model._meta.db_table)
-        if table and name not in {one.name for one in table.constraints}:
-            if not table.is_typed or name in {one.name for one in table.indexes if not one.is_typed}:
-                return "; ".join(deferred_keys.removal(name))
+        is_old = table and (not table.is_typed or name in {one.name for one in table.indexes if not one.is_typed})
+        if table and is_old and name not in {one.name for one in table.constraints}:
+            return "; ".join(deferred_keys.removal(name))
         return super()._delete_unique_sql(model, name, **options)
 
     def _delete_constraint_sql(self, template: str, model: Any, name: str) -> Any:

@@ -1,0 +1,11 @@
+from django.contrib.postgres import operations
+from django.db import migrations
+
+
+class Migration(migrations.Migration):
+    operations = (
+        operations.TrigramExtension(),
+        operations.CreateExtension("postgis"),
+        migrations.RunSQL("CREATE VIEW names AS SELECT name FROM shop_order"),
+        migrations.RunSQL("CREATE FUNCTION one() RETURNS int AS $$ BEGIN RETURN 1; END $$ LANGUAGE plpgsql"),
+    )

@@ -1,0 +1,1 @@
+"""Has what the old engine stores in its own way."""
