@@ -298,6 +298,7 @@ def writers(
     rounds: Annotated[int, typer.Option(min=1)] = 3,
     seconds: Annotated[float, typer.Option(min=0.01)] = 2.0,
     exclusive: Annotated[bool, typer.Option(help="Open without isolation=, and use BEGIN IMMEDIATE.")] = False,
+    django: Annotated[bool, typer.Option(help="Run accounts through the ORM, with decimals and search.")] = False,
 ) -> None:
     """Benchmark processes that write one SQL database, compared with PostgreSQL."""
     from benchmarks.writers import WORKLOADS, Case, compare_writers
@@ -308,8 +309,11 @@ def writers(
         if not (match := re.fullmatch(rf"({'|'.join(WORKLOADS)}):([1-9]\d?)(?::(\d+))?", text)):
             raise typer.BadParameter(f"a case must be like accounts:8:20 or pgbench:64, got {text!r}")
         parsed.append(Case(match[1], int(match[2]), int(match[3] or 0)))
+    if django and (exclusive or (cases and any(one.workload != "accounts" for one in parsed))):
+        raise typer.BadParameter("--django has only the workload accounts, without --exclusive")
+    parsed = [one for one in parsed if not django or one.workload == "accounts"]
     sizes = {"node_count": nodes, "row_count": rows, "round_count": rounds}
-    run(compare_writers(parsed, typer.echo, is_exclusive=exclusive, span_s=seconds, **sizes))
+    run(compare_writers(parsed, typer.echo, is_exclusive=exclusive, is_django=django, span_s=seconds, **sizes))
 
 
 @app.command()

@@ -46,6 +46,7 @@ class Target(NamedTuple):
     row_count: int
     # Whether Quorate's transactions lock the whole database.
     is_exclusive: bool = False
+    is_django: bool = False
 
 
 class Bank:
@@ -68,6 +69,10 @@ class Bank:
     def close(self) -> None:
         """Close the connection."""
         self._sql.close()
+
+    def warm(self, *, is_cold: bool) -> None:
+        """Connect, and the first time read all accounts."""
+        self.run("SELECT count(*) FROM accounts" if is_cold else "SELECT count(*) FROM branches").fetchall()
 
     def fill(self) -> None:
         """Create the tables."""
@@ -114,7 +119,15 @@ class Bank:
         assert found == (commit_count, 0, 0), f"{commit_count} commits, but the history and the differences are {found}"
 
 
-WORKLOADS = {"accounts": Bank.accounts, "pgbench": Bank.pgbench}
+WORKLOADS = ("accounts", "pgbench")
+
+
+def _bank(target: Target) -> Any:
+    if not target.is_django:
+        return Bank(target)
+    from benchmarks.django_writers import DjangoBank
+
+    return DjangoBank(target.url, target.row_count)
 
 
 class _Postgres(PostgresSystem):
@@ -133,12 +146,12 @@ class _Round(NamedTuple):
 
 def _write(target: Target, case: Case, span_s: float, barrier: Any, *, is_cold: bool) -> list[float]:
     """Return the time of the start, and that of each commit."""
-    with contextlib.closing(Bank(target)) as bank:
-        bank.run("SELECT count(*) FROM accounts" if is_cold else "SELECT count(*) FROM branches").fetchall()
+    with contextlib.closing(_bank(target)) as bank:
+        bank.warm(is_cold=is_cold)
         barrier.wait(_TIMEOUT_S)
         times = [time.monotonic()]
         while times[-1] < times[0] + span_s:
-            WORKLOADS[case.workload](bank, case.pause_ms / 1000)
+            getattr(bank, case.workload)(case.pause_ms / 1000)
             times.append(time.monotonic())
         return times
 
@@ -160,9 +173,9 @@ def _line(case: Case, rounds: list[list[_Round]]) -> str:
     return f"| {' | '.join(cells)} |"
 
 
-def _use(target: Target, method: Callable[..., None], *arguments: int) -> None:
-    with contextlib.closing(Bank(target._replace(is_exclusive=True))) as bank:
-        method(bank, *arguments)
+def _use(target: Target, method: str, *arguments: int) -> None:
+    with contextlib.closing(_bank(target._replace(is_exclusive=True))) as bank:
+        getattr(bank, method)(*arguments)
 
 
 async def compare_writers(
@@ -174,6 +187,7 @@ async def compare_writers(
     is_exclusive: bool,
     round_count: int,
     span_s: float,
+    is_django: bool = False,
 ) -> None:
     """Show the medians of alternating rounds. Each system has `node_count` nodes, and commits on a majority."""
     context = multiprocessing.get_context("forkserver")
@@ -184,9 +198,10 @@ async def compare_writers(
         url = f"quorate://{system.door((await system.leader()).node or NodeId(1))}/bank"
         stack.callback(quorate.sql.shared_client(url).close)
         postgres = f"postgres://postgres@{other.door(NodeId(1))}"
-        targets = (Target(url, row_count, is_exclusive), Target(postgres, row_count))
+        targets = (Target(url, row_count, is_exclusive, is_django), Target(postgres, row_count, is_django=is_django))
         manager, done = stack.enter_context(context.Manager()), []
-        await asyncio.gather(*(asyncio.to_thread(_use, target, Bank.fill) for target in targets))
+        for target in targets:
+            await asyncio.to_thread(_use, target, "fill")
         show(HEADING)
         for case in cases:
             barrier = manager.Barrier(case.writer_count)
@@ -198,4 +213,4 @@ async def compare_writers(
             done += rounds
             show(_line(case, rounds))
         for place, target in enumerate(targets):
-            await asyncio.to_thread(_use, target, Bank.check, sum(pair[place].commit_count for pair in done))
+            await asyncio.to_thread(_use, target, "check", sum(pair[place].commit_count for pair in done))

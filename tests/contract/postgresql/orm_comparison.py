@@ -71,7 +71,7 @@ def set_up(url, peer_url):
         Shelf.objects.using(alias).bulk_create(Shelf(label=label) for label in ("b", "Ä", "C"))
     names = {
         name: value
-        for module in (dt, fields, models, functions, aggregates, search)
+        for module in (fields, search, models, functions, aggregates, dt)
         for name, value in vars(module).items()
     }
     return names | {"Item": Item, "KT": KT, "Decimal": Decimal}
@@ -118,7 +118,7 @@ def main(url, peer_url, seed, count):
             type(own) is type(expected) or expected.__class__.__name__ == "ProgrammingError"
         ):
             continue  # no project that ran on PostgreSQL has a statement that can never run there
-        if own != expected and not (MAY_SKIP(program) and DataError in (type(own), type(expected))):
+        if own != expected and not (MAY_SKIP(program) and isinstance(expected, DataError)):
             pairs = [
                 pair
                 for pair in zip(*(repr(one).split("), (") for one in (own, expected)), strict=False)

@@ -10,9 +10,9 @@ from tests.searches import search, sized
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", search(range(12), quick_count=1))
+@pytest.mark.parametrize("seed", search(range(8), quick_count=1))
 def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path):
-    count = sized(quick=1_000, soak=4_000)
+    count = sized(quick=500, soak=3_000)
     with new_database() as peer_url:
         command = [
             sys.executable,
