@@ -1,4 +1,4 @@
-"""Sends commands to a cluster over the network. If a node fails, the client uses the next one.
+"""Sends commands to a cluster over the network. If a node fails or is slow, the client uses another one.
 
 A write carries a `RequestKey`, so it can be retried on another node if the answer is lost: the state machine applies it
 once and returns the first result. It fails with an indefinite error only after its timeout.
@@ -21,6 +21,7 @@ from quorate.client.binding import Binding, abandon
 from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.identity import ClusterIdentity, cluster_id_in
+from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
@@ -100,6 +101,11 @@ def to_address(text: str) -> Address | None:
     return Address(host, int(port)) if host and port.isdigit() else None
 
 
+def _is_full_node(error: QuorateError) -> bool:
+    """Return whether only the disk of the node that has answered may be full, so that one more attempt can help."""
+    return isinstance(error, DiskFull) and "this node's disk" in str(error)
+
+
 class RemoteExecutor:
     """Sends commands to one node at a time, and to the next one if it fails."""
 
@@ -140,6 +146,8 @@ class RemoteExecutor:
         self.route: Route | None = None
         self._connecting = asyncio.Lock()
         self._member_updates: asyncio.Task[None] | None = None
+        self._slow = SlowNodeWatch(self.env.clock, self.connect_to)
+        self._leaving: asyncio.Task[None] | None = None
         self._group_count = 0
         self._range_prefixes: tuple[bytes, ...] = ()
         self._leaderless: list[_Keyspace] = []
@@ -288,16 +296,19 @@ class RemoteExecutor:
         deadline = deadline or self._deadline()
         doubt: QuorateError | None = None
         delay_s = _FIRST_DELAY_S
-        if (direct := direct_connection()) and (longest > store_limits.OLD_ARGUMENT_BYTES_MAX or is_tracing()):
+        if (direct := direct_connection()) and (
+            longest > store_limits.OLD_ARGUMENT_BYTES_MAX or is_tracing() or self._slow.is_due
+        ):
             direct = None
             await to_loop()
         while True:
             failure: QuorateError
             connection: Connection | None = None
+            began_at = self.env.clock.now()
             try:
                 if direct is not None:
                     connection = direct.route.connection  # if the node fails, all calls leave it
-                    return direct.request(args, min(deadline - self.env.clock.now(), self.attempt_timeout) / 1e9)
+                    return direct.request(args, min(deadline - began_at, self.attempt_timeout) / 1e9)
                 connection = await self._connected(deadline)
                 if longest > store_limits.OLD_ARGUMENT_BYTES_MAX:
                     return await self._ask_alone(args, deadline)
@@ -314,10 +325,15 @@ class RemoteExecutor:
                     self._drop(connection)
                     raise
             except QuorateError as cause:
-                # A refusal by this node (disk full, login) says nothing about an earlier attempt on another node.
-                if doubt is not None and (connection is None or isinstance(cause, DiskFull | Denied)):
-                    raise doubt from cause
-                raise
+                failure = cause
+                if delay_s > _FIRST_DELAY_S or len(self._addresses) == 1 or not _is_full_node(cause):
+                    # A refusal by this node (disk full, login) says nothing about an earlier attempt on another node.
+                    if doubt is not None and (connection is None or isinstance(cause, DiskFull | Denied)):
+                        raise doubt from cause
+                    raise
+            finally:
+                if self.env.clock.now() - began_at > SLOW:
+                    self._slow.note_slow()
             direct = None
             await to_loop()
             if not isinstance(failure, NotLeader):
@@ -364,19 +380,39 @@ class RemoteExecutor:
         """Return the current connection, or one to the next node. Raise Unreachable, or the node's error."""
         self.binding.check()
         if self._connection is not None and self._connection.is_open:
+            if self._slow.is_due:
+                self._slow.is_due = False
+                if self._leaving is None or self._leaving.done():
+                    self._leaving = asyncio.create_task(self._maybe_leave(self._connection), name="leave a slow node")
             return self._connection
         async with self._connecting:
             if self._is_closed:
                 raise Unreachable("this client is closed; nothing was sent")
             if self._connection is None or not self._connection.is_open:
                 self._address = self._next_address()
-                self._connection = await self._open(self._address, deadline)
-                if self._member_updates is not None:
-                    self._member_updates.cancel()
-                self._member_updates = asyncio.create_task(
-                    self._learn_members(self._connection), name="update the members"
-                )
+                return self._use(await self._open(self._address, deadline))
             return self._connection
+
+    def _use(self, connection: Connection) -> Connection:
+        self._connection, self._address = connection, connection.address
+        if self._member_updates is not None:
+            self._member_updates.cancel()
+        self._member_updates = asyncio.create_task(self._learn_members(connection), name="update the members")
+        return connection
+
+    @restarted
+    async def _maybe_leave(self, old: Connection) -> None:
+        """Move to a much faster node, if there is one. Requests in flight get their replies from the old one."""
+        others = [address for address in self._addresses if address != old.address]
+        others = self.rng.sample(others, min(len(others), 2))
+        if not (others and old.address and (better := await self._slow.find_better(old.address, others))):
+            return
+        if self._connection is not old or not old.is_open:
+            better.close()
+            return
+        self._use(better)
+        with contextlib.closing(old), contextlib.suppress(QuorateError):
+            await old.request([b"HELLO"], self.attempt_timeout / 1e9)  # replies keep their order
 
     @restarted
     async def _learn_members(self, connection: Connection) -> None:
@@ -500,6 +536,8 @@ class RemoteExecutor:
     async def close(self) -> None:
         """Close all connections. Requests in flight fail with their known outcome; watches fail as lost."""
         self._is_closed = True
+        if self._leaving is not None:
+            self._leaving.cancel()
         if self._member_updates is not None:
             self._member_updates.cancel()
         self._drop(self._connection)
