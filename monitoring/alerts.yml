@@ -73,6 +73,13 @@ groups:
         annotations:
           summary: A disk is short of space, or will be full within a day.
           runbook: docs/runbook.md#quoratediskshort
+      - alert: QuorateDataDamaged
+        expr: quorate_data_is_damaged == 1 or quorate_is_rejoining == 1 or delta(quorate_last_admission[15m]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: The data of a node is or was lost, damaged or different.
+          runbook: docs/runbook.md#quoratedatadamaged
       - alert: QuorateBackgroundFailure
         expr: quorate_background_failing > 0 or increase(quorate_background_failures_total[15m]) > 0
         for: 1m
@@ -102,7 +109,7 @@ groups:
           summary: More than 1 % of requests take over 500 ms.
           runbook: docs/runbook.md#quorateslowrequests
       - alert: QuorateSlowDisk
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_sync_duration_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_sync_duration_seconds_bucket[5m]))) > 0.1 or on (job, instance) quorate_disk_is_slow == 1
         for: 10m
         labels: {severity: ticket}
         annotations:

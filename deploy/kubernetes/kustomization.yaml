@@ -15,7 +15,7 @@ configMapGenerator:
       - QUORATE_AT=quorate-0.quorate.quorate.svc:6380,quorate-1.quorate.quorate.svc:6380,quorate-2.quorate.quorate.svc:6380
       - QUORATE_AUTHORITY=/etc/quorate/ca.pem
 secretGenerator:
-  # A pod reads the file that has its name. A pod that lost its volume gets a file with a new node id here.
+  # A pod reads the file that has its name.
   - name: quorate-nodes
     files: [
       quorate-0.toml=cluster/node-1.toml, cluster/node-1.pem, cluster/node-1.key,

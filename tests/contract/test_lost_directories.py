@@ -1,10 +1,18 @@
-"""Real nodes that have lost their directory or their identity serve nothing."""
+"""Real nodes that have lost their directory or their identity serve nothing, until their peers rebuild them."""
 
+import asyncio
+import contextlib
+import os
+import re
 import shutil
+import sys
+from functools import partial
 
 import pytest
+import redis
 
 import quorate.sync
+from quorate.api import load_config, serve_real
 from quorate.cli import access
 from quorate.kernel.errors import Corrupt, OperationError
 from quorate.runtime import lock_directory
@@ -13,7 +21,7 @@ from tests.contract.conftest import ADMIN_PASSWORD
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
-def test_the_emptied_founder_of_a_grown_cluster_does_not_start(make_cluster, quorate_command):
+def test_the_emptied_founder_of_a_grown_cluster_serves_nothing(make_cluster, quorate_command):
     cluster = make_cluster(1)
     cluster.start()
     founder, later = cluster.nodes[1], cluster.add_node(2)
@@ -25,11 +33,62 @@ def test_the_emptied_founder_of_a_grown_cluster_does_not_start(make_cluster, quo
     cluster.wait(note.exists, "note")
     founder.end()
     shutil.rmtree(founder.data)
-    for reason in (f"To found another cluster, delete {note}", "node 2 knows this cluster from before"):
+    later.end()
+    for reason in (f"To found another cluster, delete {note}", "was replaced"):
         founder.start()
-        assert founder.process.wait(60) == 1
-        assert reason in founder.text()
-        note.unlink(missing_ok=True)
+        cluster.wait(lambda reason=reason: reason in (founder.status() or {}).get("why_no_leader", ""), reason)
+        assert founder.status()["cluster_id"] == ""
+        founder.end()
+        if note.exists():
+            note.unlink()
+            later.start()
+            cluster.wait(later.status, "second node")
+
+
+def flip_bit(path, text):
+    with path.open("r+b") as file:
+        offsets = [found.start() for found in re.finditer(text, file.read())]
+        assert offsets
+        for offset in offsets:
+            os.pwrite(file.fileno(), bytes([text[0] ^ 1]), offset)
+
+
+def test_damage_is_repaired_whether_a_start_a_read_or_scrubbing_meets_it(make_cluster):
+    cluster = make_cluster(3)
+    cluster.write_config(cluster.nodes[3], extra="[storage]\nscrub_interval_s = 1")
+    cluster.start()
+
+    def read(node):
+        with contextlib.suppress(redis.RedisError), redis.Redis.from_url(f"redis://{node.redis}") as client:
+            return client.get("k")
+
+    with quorate.sync.connect(cluster.url) as db:
+        db.put("k", b"precious")
+    for node, pattern in zip(
+        cluster.nodes.values(), ("log/*.wal", "state/*/data.mdb", "state/*/data.mdb"), strict=True
+    ):
+        cluster.wait(partial(read, node), "value")
+        node.end()
+        flip_bit(max(node.data.glob(pattern)), b"precious")
+        (node.data / "notes").touch()
+        node.start()
+        if node.number == 3:
+            cluster.wait((node.data / "damaged").exists, "scrubbing")
+        assert cluster.wait(partial(read, node), "value") == b"precious"
+        assert b"qrecious" in max(node.data.glob(f"damaged/{pattern}")).read_bytes()
+        assert (node.data / "notes").exists()
+
+
+def test_damaged_files_stay_while_no_majority_can_do_without_them(make_cluster, monkeypatch):
+    cluster = make_cluster(2)
+    cluster.start()
+    (node := cluster.nodes[2]).end()
+    max(node.data.glob("log/*.wal")).unlink()
+    files = sorted(node.data.rglob("*"))
+    monkeypatch.setattr(sys.modules["quorate.server.healing.petition"], "_PATIENCE_S", 2)
+    with pytest.raises(Corrupt, match="Start the node while the other members run"):
+        asyncio.run(serve_real(load_config(node.path)))
+    assert sorted(node.data.rglob("*")) == files
 
 
 def test_a_synchronous_client_is_not_given_a_number_again(make_cluster):

@@ -26,7 +26,7 @@ WORK = {
     "part": (attrgetter("first"), "look"),
     "balancer": (lambda node: node.keyspaces["shop"]._steward, "look"),
     "sweep": (lambda node: node.keyspaces["shop"].copies, "maybe_erase"),
-    "leaderless": (lambda node: node.keyspaces["carts"]._listing, "look"),
+    "leaderless": (lambda node: node.keyspaces["carts"].listing, "look"),
 }
 
 

@@ -98,26 +98,27 @@ def test_an_emptied_majority_serves_nothing_with_or_without_the_intact_node(worl
         world.run_for(seconds(3))
 
 
-def test_nodes_that_are_emptied_one_by_one_do_not_found_the_cluster_again(world):
-    """That is a rolling restart without persistent volumes."""
-    cluster = with_invoice(world)
+@pytest.mark.parametrize("design", ["raft", "multipaxos"])
+def test_nodes_that_are_emptied_one_by_one_do_not_found_the_cluster_again(world, design):
+    """That is a rolling restart without persistent volumes. Only with Raft does each node get its data back."""
+    cluster = with_invoice(world, design=design)
+    cluster_id = cluster.servers[1].node.info().cluster_id if design == "raft" else ""
     for node in (3, 2, 1):
         empty(cluster, node)
     for host in cluster.hosts:
         host.power_cut()
         host.restart()
     world.run_for(seconds(5))
-    assert [server.node.info().cluster_id for server in cluster.live().values()] == ["", "", ""]
+    assert [server.node.info().cluster_id for server in cluster.live().values()] == [cluster_id] * 3
 
 
-def test_an_emptied_sole_founder_never_opens_its_port_beside_later_members(world):
+def test_an_emptied_sole_founder_never_founds_a_cluster_beside_later_members(world):
     cluster = grown(world)
-    starts = []
-    cluster.on_started = starts.append
+    ids = []
+    cluster.on_started = lambda node: ids.append(node.info().cluster_id)
     empty(cluster, 1)
-    assert isinstance(cluster.stopped[1], ForeignData)
-    assert starts == []
-    assert ask(cluster, 2, "INCR", "invoice") == 2
+    assert ids in ([""], [cluster.servers[2].node.info().cluster_id])
+    assert ask(cluster, 1, "INCR", "invoice") == 2
 
 
 def test_all_founders_are_emptied_beside_later_members(world):

@@ -47,8 +47,12 @@ def join_snapshots(
 
 
 def member_addresses(members: Sequence[Mapping[bytes, Any]]) -> dict[int, str]:
-    """Return node → Redis address from the reply to MEMBERS, without edge nodes. Raise UsageError if one is unknown."""
-    found = dict(sorted((int(one[b"node"]), one[b"redis"].decode()) for one in members if one[b"part"] != b"edge"))
+    """Return node → Redis address from the reply to MEMBERS, without edge nodes and spares. Raise UsageError."""
+    found = dict(
+        sorted(
+            (int(one[b"node"]), one[b"redis"].decode()) for one in members if one[b"part"] not in (b"edge", b"spare")
+        )
+    )
     if unknown := [node for node, address in found.items() if address == "?"]:
         raise UsageError(f"the Redis addresses of nodes {unknown} are not known; add a [redis] table. Nothing was done")
     return found

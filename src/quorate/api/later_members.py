@@ -8,8 +8,8 @@ import logging
 from pathlib import Path
 
 from quorate.kernel import Duration, milliseconds
-from quorate.kernel.errors import ForeignData, StorageError
-from quorate.runtime import read_identity, replace_file
+from quorate.kernel.errors import StorageError
+from quorate.runtime import replace_file
 from quorate.server import Config, Node
 
 log = logging.getLogger("quorate.founding")
@@ -32,14 +32,13 @@ class LaterMembersNote:
         self._path = config_path.with_name(f"{config_path.name}.grown")
         self._is_due = not config.join
 
-    def require_data(self) -> None:
-        """Raise ForeignData if the note exists, but the data directory is empty."""
-        if not self._config.join and self._path.exists() and read_identity(Path(self._config.data)) is None:
-            raise ForeignData(
-                f"{self._config.data} holds no data, but this node has founded a cluster that other nodes have joined. "
-                "Put the directory back, or add the node with a new id and join = true. To found another cluster, "
-                f"delete {self._path}"
-            )
+    @property
+    def why_not_new(self) -> str:
+        """Why the node must not found a cluster; empty if there is no note."""
+        return self._path.exists() * (
+            f"{self._config.data} holds no data, but this node has founded a cluster that other nodes have joined. "
+            f"It waits for them. To found another cluster, delete {self._path}"
+        )
 
     def look(self, node: Node) -> None:
         """Write the note once the cluster has a member that the configuration does not name."""

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from quorate import __version__
 from quorate.api.config_file import load_config
+from quorate.api.damage import DamagedDirectory, has_damage_note
 from quorate.api.later_members import LaterMembersNote, listening_span
 from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.api.local_configs import (
@@ -99,20 +100,35 @@ def _require_files(node: Node) -> None:
     if lost:
         raise DiskError(
             f"{lost[0]} was deleted, moved or replaced while the node ran. Put it back and start the node again; "
-            "if it is gone, replace the node or restore a backup"
+            "if it is gone, start the node to get its data from its peers, or restore a backup"
         )
     for base in bases:
         base.require_undamaged()
 
 
-async def serve_real(config: Config, certificates: Certificates | None = None) -> Server:
+async def serve_real(config: Config, certificates: Certificates | None = None, why_not_new: str = "") -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
     Raises:
         ForeignData: The directory belongs to another node or cluster, or another process uses it.
-        Corrupt: Its files are damaged; the message says where and what to do.
+        Corrupt: Its files are damaged, and its peers cannot replace them; the message says where and what to do.
         OSError: An address cannot be bound, or the directory cannot be written.
     """
+    certificates = certificates or open_certificates(config)
+    damage = DamagedDirectory(config, certificates, has_grown=bool(why_not_new))
+    if (noted := damage.take_note()) is not None:
+        await damage.maybe_set_aside(noted)
+    try:
+        server = await _start(config, certificates, why_not_new or damage.why_not_new)
+    except Corrupt as cause:
+        if noted is not None or not await damage.maybe_set_aside(str(cause)):
+            raise
+        server = await _start(config, certificates, damage.why_not_new)
+    server.node.failed.add_done_callback(lambda _failed: damage.maybe_note(server.node))
+    return server
+
+
+async def _start(config: Config, certificates: Certificates | None, why_not_new: str) -> Server:
     config = fit_process(config)
     directory = Path(config.data).absolute()  # noqa: ASYNC240  (an application may change its working directory)
     env = real_env(config.node_id, directory)
@@ -127,7 +143,6 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         require_states(directory)
         _check_group_count(directory, config)
         config = await migrate(config)
-        certificates = certificates or open_certificates(config)
         tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
 
         def make_base(group: GroupId) -> LMDBBase:
@@ -147,7 +162,7 @@ async def serve_real(config: Config, certificates: Certificates | None = None) -
         node = Node(
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
-        node.version, node.listening_span = __version__, listening_span(config)
+        node.version, node.listening_span, node.why_not_new = __version__, listening_span(config), why_not_new
         _keep_formats(node, directory)
         node.on_look.append(partial(_require_files, node))
         server = Server(node, tls=tls.get)
@@ -166,8 +181,7 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     allow_all_clients(config)
     certificates = open_certificates(config)
     note = LaterMembersNote(config, path)
-    note.require_data()
-    server = await serve_real(config, certificates)
+    server = await serve_real(config, certificates, note.why_not_new)
     server.node.on_look.append(partial(note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
@@ -184,7 +198,9 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     )
     await lifecycle.run()
     log.info("node %d has stopped", config.node)
-    return 1 if server.node.failed.done() else None if lifecycle.wants_restart else 0
+    if server.node.failed.done():
+        return None if has_damage_note(config) else 1
+    return None if lifecycle.wants_restart else 0
 
 
 def _on_loop_error(server: Server, context: dict[str, Any]) -> None:

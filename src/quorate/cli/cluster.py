@@ -16,7 +16,9 @@ ASK_TIMEOUT_S = 10.0
 # Two releases report the same version. The newest format that they support tells them apart.
 _RELEASES = {("0.2.0", 2): "0.2.0+08a2ed9", ("0.2.0", 3): "0.2.0+b6904740"}
 
-members = typer.Typer(help="Show the members of a cluster, add one, remove one.", invoke_without_command=True)
+members = typer.Typer(
+    help="Show the members of a cluster, and add, replace or remove one.", invoke_without_command=True
+)
 
 
 def up(
@@ -69,7 +71,8 @@ def status(access: Access) -> None:
         for line in filter(None, (newest.get("backups"), *newest.get("backup_problems", ()))):
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
-        for problem in (*info.get("failures", ()), *info.get("recent_failures", ()), *info.get("clock_problems", ())):
+        kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems")
+        for problem in (one for kind in kinds for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
@@ -122,7 +125,7 @@ def _show_keyspaces(console: Console, infos: list[dict[str, Any]]) -> None:
 def show_members(context: typer.Context, access: Access) -> None:
     """Show the members: id, role, peer address, Redis address."""
     # Options are accepted before and after the subcommand.
-    context.default_map = dict.fromkeys(("add", "remove"), context.params)
+    context.default_map = dict.fromkeys(("add", "remove", "replace"), context.params)
     if context.invoked_subcommand is None:
         addresses = (Column(title, overflow="fold") for title in ("peer", "redis"))
         table = Table("node", "part", *addresses, "reachable", box=None, pad_edge=False)
@@ -142,10 +145,30 @@ def add_member(
     peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")],
     redis: Annotated[str, typer.Argument(help="Its Redis address, host:port.")],
     access: Access,
+    spare: Annotated[bool, typer.Option("--spare", help="It votes only after it has replaced a lost member.")] = False,
 ) -> None:
     """Add a running node (started with join = true) as a learner; it becomes a voter when it has caught up."""
-    access.ask(b"MEMBERS", b"ADD", str(node).encode(), peer.encode(), redis.encode())
-    echo(f"node {node} is now a voter")
+    access.ask(b"MEMBERS", b"SPARE" if spare else b"ADD", str(node).encode(), peer.encode(), redis.encode())
+    echo(f"node {node} is now a {'spare' if spare else 'voter'}")
+
+
+@members.command("replace")
+@for_admin
+def replace_member(
+    old: Annotated[int, typer.Argument(help="Id of the node to replace, running or not.")],
+    access: Access,
+    new: Annotated[int | None, typer.Argument(help="Id of a running node with join = true. Default: a spare.")] = None,
+    peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")] = "",
+    redis: Annotated[str, typer.Argument(help="Its Redis address, host:port.")] = "",
+    force: Annotated[bool, typer.Option("--force", help="Replace it even if leaderless keys may be lost.")] = False,
+) -> None:
+    """Give the vote and the data of a node to another one, and remove it."""
+    if new is not None and not redis:
+        raise typer.BadParameter("give the id, the peer address and the Redis address of the new node, or none of them")
+    words = [str(word).encode() for word in ((old,) if new is None else (old, new, peer, redis))]
+    successor, is_removed = access.ask(b"MEMBERS", b"REPLACE", *words, *[b"FORCE"] * force)
+    rest = "" if is_removed else f"; the cluster removes node {old} when its data has moved (see `quorate members`)"
+    echo(f"node {successor} has replaced node {old}{rest}")
 
 
 @members.command("add-edge")

@@ -3,7 +3,7 @@
 from quorate.replication.applying import TURN_TIME, Applying
 from quorate.replication.dirty_keys import DirtyKeys
 from quorate.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, FrameReader, Kind, frame
-from quorate.replication.greeting import NOT_YET, Hello, Origin, Versions
+from quorate.replication.greeting import HELLOS, NOT_YET, Admission, Condition, Hello, Origin, Versions, last_admission
 from quorate.replication.group import Group
 from quorate.replication.host import Host
 from quorate.replication.leaderless_node import (
@@ -29,6 +29,7 @@ from quorate.replication.turn import Turn
 __all__ = [
     "BUCKETS_NS",
     "FRAME_BYTES_MAX",
+    "HELLOS",
     "LEADERLESS_MESSAGES",
     "NOT_YET",
     "PATIENCE",
@@ -37,8 +38,10 @@ __all__ = [
     "RESUMING_FORMAT",
     "STAMP",
     "TURN_TIME",
+    "Admission",
     "Applying",
     "Caller",
+    "Condition",
     "DirtyKeys",
     "FrameReader",
     "Gathering",
@@ -73,6 +76,7 @@ __all__ = [
     "Versions",
     "Vocabulary",
     "frame",
+    "last_admission",
     "remind",
     "shared_ranges",
 ]

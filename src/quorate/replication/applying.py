@@ -95,6 +95,8 @@ class Applying:
         self.is_held: Callable[[], bool] = lambda: False
         # Set if the first release has created the log.
         self.earlier: EarlierMeaning | None = None
+        # Called between two entries, if set.
+        self.on_applied: Callable[[], None] | None = None
         self._state = state
         self._vocabulary = vocabulary
         self._node = node
@@ -154,6 +156,8 @@ class Applying:
                 self.earlier.end()
             work = Applied(entry, token, commands, self._state.apply(LogIndex(entry.index), time_ms, commands))
         self.unfinished = work if len(work.replies) < len(work.commands) else None
+        if self.on_applied is not None and self.unfinished is None:
+            self.on_applied()
         return work if self.unfinished is None else None
 
     def _read(self, entry: Entry) -> tuple[int, int, list[Any]]:

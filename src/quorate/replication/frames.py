@@ -64,6 +64,10 @@ class Kind(IntEnum):
     # A subcommand of QUORATE.BACKUP, and its reply; see `server/backup_relay.py`.
     BACKUP_REQUEST = 28
     BACKUP_REPLY = 29
+    # The floors of a node that rejoins, or the question for them; see `server/healing/rejoin.py`.
+    FLOORS = 32
+    # Replicas compare their digests; see `server/healing/comparison.py`.
+    DIGESTS = 33
 
 
 def frame(kind: int, payload: bytes) -> bytes:

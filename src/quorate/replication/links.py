@@ -32,7 +32,7 @@ from quorate.replication.frames import (
     frame,
     header_of,
 )
-from quorate.replication.greeting import HELLOS, NOT_YET, Hello, Origin, Versions
+from quorate.replication.greeting import HELLOS, NOT_YET, Admission, Condition, Hello, Origin, Versions
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.links")
@@ -124,6 +124,9 @@ class Links:
         self.origin: Callable[[], Origin] = Origin
         self.check_origin: Callable[[Hello], str | None] = lambda _hello: None
         self.on_accepted: Callable[[Hello], None] = lambda _hello: None
+        # The admissions that this node has stored, and the last reported condition of each node, also of this one.
+        self.admissions: dict[NodeId, Admission] = {}
+        self.conditions = {env.node: Condition()}
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0
@@ -330,11 +333,20 @@ class Links:
                 self._strangers.pop(connection)  # a failed TLS handshake is not reported
                 connection.close()
 
-    def hello(self) -> bytes:
+    def hello(self, *, is_reminder: bool = False) -> bytes:
         """Return the greeting of this node as a frame."""
-        details = self.directory, self.versions(), self.settings(), self.origin()
-        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, *details)
+        details = self.directory, self.versions(), self.settings(), self.origin(), self.conditions[self.env.node]
+        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, *details, is_reminder)
         return frame(Kind.HELLO, HELLOS.encode(hello))
+
+    def greet_again(self) -> None:
+        """Send a changed greeting before any other frame, and close the links to directories that were replaced."""
+        hello = self.hello()
+        for node, connection in list(self._connections.items()):
+            if node in self.admissions and self.admissions[node].directory != connection.directory:
+                connection.close()
+            elif connection.sent_hello != hello:
+                connection.send_hello(hello)
 
     def greet(self, connection: "_Connection", payload: bytes) -> str | None:
         """Check a greeting; return the reason for a refusal, or None after registering the connection."""
@@ -378,6 +390,8 @@ class Links:
         if old is not None:  # messages in flight on it are lost
             old.close()
             self._notify_lost(hello.node)
+        self.conditions[hello.node] = hello.condition
+        self.greet_again()
         for handler in self._on_found:
             handler(hello.node)
         return None
@@ -443,6 +457,7 @@ class _Connection(asyncio.Protocol):
         self.node = NodeId(0)
         self.directory = self.version = 0
         self.is_greeted = False
+        self.sent_hello = b""
         self.greeted = asyncio.Event()
         self.closed = asyncio.Event()
         self.writable = asyncio.Event()
@@ -469,7 +484,11 @@ class _Connection(asyncio.Protocol):
         if self.links.is_isolated or self.links.has_too_many_strangers():
             self._transport.abort()
             return
-        self._transport.write(self.links.hello())
+        self.send_hello(self.links.hello())
+
+    def send_hello(self, hello: bytes) -> None:
+        self.sent_hello = hello
+        self.write(hello)
 
     def data_received(self, data: bytes) -> None:
         self.links.received_bytes += len(data)

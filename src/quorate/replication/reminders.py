@@ -2,7 +2,7 @@
 
 The node with the smaller id connects. A founder knows later members only from its data, so with an emptied directory it
 would never meet them, and could found the cluster again. So while a link is down, the later member connects too and
-reads the other's greeting. It answers only if it refuses that greeting, so this connection never becomes a link.
+reads the other's greeting. It answers only if that shows a loss of data, and this connection never becomes a link.
 """
 
 import asyncio
@@ -45,7 +45,7 @@ class _Reminder(asyncio.Protocol):
                 case [] if self._reader.waiting_bytes <= self._links.config.greeting_bytes_max:
                     return
                 case [(Kind.HELLO, payload)] if self._is_stray(HELLOS.decode(payload)):
-                    self._transport.write(self._links.hello())
+                    self._transport.write(self._links.hello(is_reminder=True))
                     return  # the other node refuses it, and closes the connection
         self.close()
 

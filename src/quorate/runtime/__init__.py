@@ -7,6 +7,7 @@ from quorate.runtime.crowded_clock import CrowdedClock
 from quorate.runtime.directory import (
     DirectoryLock,
     is_directory_in_use,
+    lock_any_directory,
     lock_directory,
     read_formats,
     read_identity,
@@ -48,6 +49,7 @@ __all__ = [
     "keep_from_children",
     "kill_children",
     "loadable_pem",
+    "lock_any_directory",
     "lock_directory",
     "make_certificates",
     "new_loop",

@@ -58,13 +58,8 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: b
         ForeignData: the directory belongs to another node or cluster, has a newer format, or is in use.
         OSError: the directory cannot be created or written; the message names it.
     """
-    directory.mkdir(parents=True, exist_ok=True)
-    descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    lock = lock_any_directory(directory)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as cause:
-            raise ForeignData(f"{directory} is in use by another process; stop that process first") from cause
         found = read_identity(directory)
         if found is None:
             _require_no_log(directory)
@@ -77,7 +72,21 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: b
             )
         read_formats(directory)
     except BaseException:
+        lock.close()
+        raise
+    return lock
+
+
+def lock_any_directory(directory: Path) -> DirectoryLock:
+    """Lock a directory, whatever it holds. Raise ForeignData if it is in use."""
+    directory.mkdir(parents=True, exist_ok=True)
+    descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as cause:
         os.close(descriptor)
+        if isinstance(cause, BlockingIOError):
+            raise ForeignData(f"{directory} is in use by another process; stop that process first") from cause
         raise
     return DirectoryLock(descriptor)
 

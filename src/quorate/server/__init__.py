@@ -35,6 +35,7 @@ from quorate.server.config import (
 )
 from quorate.server.event_log import EventLog
 from quorate.server.founding import FOUNDING_FILE, write_founding
+from quorate.server.healing import petition
 from quorate.server.journals import Logged, parse_label, replayable, written_by
 from quorate.server.leaderless.backup_shares import (
     Joined,
@@ -135,6 +136,7 @@ __all__ = [
     "parse_label",
     "parse_toml",
     "parts_of",
+    "petition",
     "read_record",
     "read_tail",
     "records_at_rest",

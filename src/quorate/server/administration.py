@@ -7,6 +7,7 @@ from typing import Final
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, Refused
 from quorate.server.config import Config
+from quorate.server.healing import Replacements
 from quorate.server.members import Members
 from quorate.server.part import KeyspacePart, Part
 from quorate.store import OK, Caller, Reply, ReplyError
@@ -21,6 +22,7 @@ class Administration:
     """Runs administrative commands on one node."""
 
     back_up: Callable[[list[bytes]], Awaitable[Reply]]
+    replacements: Replacements
     move: Callable[[list[bytes]], Awaitable[Reply]]
 
     def __init__(
@@ -65,7 +67,7 @@ class Administration:
     async def run(self, name: bytes, args: list[bytes]) -> Reply:
         """Run a command and return its reply.
 
-        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. ADD, EDGE, MOVE, REMOVE and TRANSFER need the leader.
+        Any node accepts MEMBERS, SNAPSHOT, REPAIR and ABSORB. Changes of members, MOVE and TRANSFER need the leader.
 
         Raises:
             DefiniteError: Refused, with the reason; NOTLEADER names the leader.
@@ -74,7 +76,7 @@ class Administration:
         match name:
             case b"MEMBERS":
                 return self._members.describe()
-            case b"DRAIN" | b"FINALIZE" | b"RELOAD" | b"RESTART" | b"SETTLE":
+            case b"DRAIN" | b"FINALIZE" | b"PROBE" | b"RELOAD" | b"RESTART" | b"SETTLE":
                 if name not in self.actions:
                     raise Refused(f"this kind of node does not support {name.decode()}")
                 if name == b"RESTART" and args != [b"FORCE"]:
@@ -91,6 +93,9 @@ class Administration:
             # Before the check of leadership, because clients retry NOTLEADER.
             case b"ADD" | b"EDGE" | b"REMOVE":
                 self._members.require_changeable()
+            case b"SPARE" | b"REPLACE" if self._config.design.name != "raft":
+                self._members.require_changeable()
+                raise Refused(f"{self._config.design.name} has no spares; use `members remove` and `members add`")
             case b"TRANSFER" if not self._members.first.machine.HAS_LEADER:
                 raise Refused(f"{self._config.design.name} cannot transfer leadership; every node accepts writes")
         self._members.require_leadership()
@@ -99,8 +104,14 @@ class Administration:
                 return await self.move(args)
             case b"TRANSFER":
                 await self._members.transfer(NodeId(int(args[0])))
-            case b"ADD":
-                await self._members.add(NodeId(int(args[0])), args[1].decode(), args[2].decode())
+            case b"ADD" | b"SPARE":
+                await self._members.add(
+                    NodeId(int(args[0])), args[1].decode(), args[2].decode(), is_spare=name != b"ADD"
+                )
+            case b"REPLACE":
+                newcomer = (NodeId(int(args[1])), args[2].decode(), args[3].decode()) if len(args) > 2 else None
+                is_forced = args[-1].upper() == b"FORCE"
+                return await self.replacements.replace(NodeId(int(args[0])), newcomer, is_forced=is_forced)
             case b"EDGE":
                 await self._members.add_edge(NodeId(int(args[0])), args[1].decode())
             case b"REMOVE":

@@ -19,6 +19,8 @@ class EarlyRequests:
 
     def __init__(self, context: PartContext, lanes: Lanes, why: Callable[[], str | None]) -> None:
         self.lanes = Lanes(*(partial(self._hold, send) for send in lanes))
+        # Whether requests are refused at once, because other nodes can answer them.
+        self.is_refusing = False
         self._context = context
         self._why = why
         self._is_stopped = False
@@ -26,7 +28,9 @@ class EarlyRequests:
 
     def _hold(self, send: Send, command: Command, caller: Caller) -> None:
         self._held.append((self._context.env.clock.now(), send, command, caller))
-        if self._is_stopped or len(self._held) > self._context.config.limits.pending_count_max:
+        while len(self._held) > (
+            0 if self._is_stopped or self.is_refusing else self._context.config.limits.pending_count_max
+        ):
             self._refuse_oldest()
 
     def _refuse_oldest(self) -> None:
@@ -37,7 +41,7 @@ class EarlyRequests:
     def look(self) -> None:
         """Refuse the requests that have waited too long."""
         oldest = self._context.env.clock.now() - self._context.config.request_timeout
-        while self._held and self._held[0][0] < oldest:
+        while self._held and (self.is_refusing or self._held[0][0] < oldest):
             self._refuse_oldest()
 
     def release(self) -> None:

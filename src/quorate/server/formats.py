@@ -64,6 +64,11 @@ class Formats:
             group.state.on_format = self._require
             self._require(group.state.format)
 
+    def forget(self) -> None:
+        """Take the formats from the next peer, like a node that joins. This node must have applied no entry."""
+        self.save(0, 1)
+        self.initial, self.required = 0, 1
+
     def _require(self, number: int) -> None:
         if number > self.required:
             self.save(self.initial, number)

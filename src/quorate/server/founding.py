@@ -4,14 +4,15 @@ The directory cannot tell, and neither can a majority of empty ones. So a cluste
 `[peers]` belong to none. The founder with the smallest id connects to all others. When each has greeted it as such a
 node, it stores the numbers of their directories, and its own number becomes the id of the cluster. Every greeting
 carries both. A node enters the cluster of a peer unless that peer knows it with another directory; then it has lost its
-data, remembers that, and never founds or enters a cluster. Until a founder is in a cluster, it has no links and serves
-no requests.
+data, remembers that, never founds a cluster, and enters one only with an admission (`healing/admissions.py`). Until a
+founder is in a cluster, it has no links and serves no requests.
 
 Members that joined later are not under `[peers]` of the founders. They send the founders reminders
 (`replication/reminders.py`), and an empty founder listens for that before it starts.
 
 Invariants  A directory enters at most one cluster, and stores that before its first link.
             Each founder knows the directories of all founders before it votes.
+            An admission is stored, and told to all peers, before this node sends any other frame.
 Limits      If all members lose their directories together, only running clients notice (`client/identity.py`).
             Clusters from before format 4 have the id 0, and know directories only from their log (`members.py`).
 """
@@ -21,16 +22,18 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import google_crc32c
 import msgspec
 from msgspec.structs import replace
 
-from quorate.env import Disk
+from quorate.env import Disk, parse_address
 from quorate.kernel import Duration, Instant, NodeId, marks, seconds
-from quorate.kernel.errors import Corrupt, DiskFull, ForeignData, StorageError
-from quorate.replication import NOT_YET, Hello, Origin, remind
+from quorate.kernel.errors import ConfigError, Corrupt, DiskFull, ForeignData, StorageError
+from quorate.protocols.ordering import SnapshotMarker
+from quorate.replication import HELLOS, NOT_YET, Admission, Hello, Kind, Origin, last_admission, remind
 from quorate.server.formats import Formats
 from quorate.server.members import REPLACED, Members
 from quorate.server.part import PartContext
@@ -45,6 +48,7 @@ FOUNDING_FORMAT: Final = 4
 _MAGIC: Final = b"QRFOUND1"
 _SIGHTING_SPAN: Final = seconds(5)
 """A founder that greeted longer ago may have its own directory back."""
+_SUPERSEDED: Final = f"the cluster no longer accepts this data directory, which is damaged or outdated. {REMEDY}"
 _LOST: Final = (
     f"{REPLACED}. A node that is new needs join = true. To begin a new cluster, stop all old nodes before you empty "
     "their directories"
@@ -56,6 +60,9 @@ class _Record(msgspec.Struct, frozen=True):
 
     directory: int
     origin: Origin
+    # After an admission: the floor of each group, and whether all data is back; see `healing/rejoin.py`.
+    floors: tuple[SnapshotMarker, ...] = ()
+    has_rejoined: bool = False
 
 
 def _sealed(body: bytes) -> bytes:
@@ -85,7 +92,12 @@ class Founding:
     """
 
     def __init__(self, context: PartContext, members: Members, formats: Formats, tls: ssl.SSLContext | None) -> None:
-        self.on_entered: Callable[[], None] = lambda: None
+        # Called after the record has changed.
+        self.on_changed: Callable[[], None] = lambda: None
+        # The new directory of each member that asks for an admission, and when it last did.
+        self.petitions: dict[NodeId, tuple[int, Instant]] = {}
+        # Why this node must not found a cluster, if that is known without its directory.
+        self._why_not_new = ""
         self._context = context
         self._members = members
         self._formats = formats
@@ -101,6 +113,25 @@ class Founding:
         self._reminders: dict[NodeId, asyncio.Task[None]] = {}
         links = context.links
         links.origin, links.check_origin, links.on_accepted = self._origin, self._check, self._on_accepted
+        links.admissions = self._record.origin.admissions
+        links.on_frame(Kind.HELLO, self._on_greeted_again)
+        context.report(address=context.config.peers[self._node])
+
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether this node has lost its data, and does not have all of it back."""
+        if self._node in self._record.origin.admissions:
+            return not self._record.has_rejoined
+        return self._record.origin.has_lost_data or bool(self._why_not_new and self.cluster_id is None)
+
+    @property
+    def floors(self) -> tuple[SnapshotMarker, ...]:
+        """The floors of the groups; empty if this node needs none, or does not know them yet."""
+        return self._record.floors
+
+    def note_progress(self, floors: tuple[SnapshotMarker, ...], *, has_rejoined: bool = False) -> None:
+        """Store how far an admitted node has come."""
+        self._store(replace(self._record, floors=floors, has_rejoined=has_rejoined))
 
     @property
     def cluster_id(self) -> int | None:
@@ -110,30 +141,42 @@ class Founding:
 
     @property
     def refusal(self) -> str | None:
-        """Why this founder serves no requests; None if it does."""
+        """Why this node serves no requests; None if it does."""
         if self._record.origin.has_lost_data:
             return f"its peers refuse it, as after a lost disk: {_LOST}"
-        if self.cluster_id is not None or self._context.config.join:
-            return None
+        if self.cluster_id is not None:
+            return None if self._context.has_caught_up() else "this node is getting its data back from its peers"
+        if self._context.config.join:
+            may_be_edge = any(one.is_multi_leader for one in self._context.config.keyspaces.values())
+            return None if may_be_edge else "it has not been added yet; run `quorate members add`"
+        if self._why_not_new:
+            return self._why_not_new
         awaited = self._missing_founders() or [min(self._context.config.founders)]
         return (
             f"node {self._node} belongs to no cluster yet, and waits for nodes {awaited}, because a new cluster begins "
             "only with all nodes under [peers]. If this node had data, check its data directory"
         )
 
-    async def start(self, listening_span: Duration) -> None:
-        """Listen for later members if the directory is empty. Raise ForeignData if a sole founder has lost its data."""
+    async def start(self, listening_span: Duration, why_not_new: str = "") -> None:
+        """Listen for later members if the directory is empty. Raise ForeignData if this node has founded twice."""
         config = self._context.config
+        self._why_not_new = "" if self._record.origin.is_restored else why_not_new
         if self.cluster_id is None and listening_span and not config.join and not self._record.origin.is_restored:
             await asyncio.sleep(listening_span / 1e9)
         self._is_listening = False
-        if self._record.origin.has_lost_data and config.founders == (self._node,):
-            raise ForeignData(_LOST)
+        has_founded_again = self._record.origin.has_lost_data and self.cluster_id is not None
+        if has_founded_again or (self.is_rejoining and self._is_alone_without_raft):
+            raise ForeignData(self._why_not_new or _LOST)
         self._maybe_found()
         if self._context.failed.done():
             raise self._context.failed.result()
         if self.refusal is not None:
             log.info("%s", self.refusal)
+
+    @property
+    def _is_alone_without_raft(self) -> bool:
+        config = self._context.config
+        return config.founders == (self._node,) and config.design.name != "raft"
 
     async def stop(self) -> None:
         """End the reminders."""
@@ -157,14 +200,59 @@ class Founding:
         self._reminders = {node: task for node, task in self._reminders.items() if not task.done()}
         for node, address in self._members.addresses().items():
             if node < self._node and not links.is_up(node) and node not in self._reminders:
-                reminder = remind(links, address, self._tls, lambda hello: self._why_stray(hello) is not None)
+                reminder = remind(links, address, self._tls, partial(self._needs_reminder, node))
                 self._reminders[node] = self._context.env.background.spawn(reminder, f"remind {node}")
+
+    def _needs_reminder(self, node: NodeId, hello: Hello) -> bool:
+        if hello.node == node and hello.cluster == self._context.links.cluster:
+            self._note_petition(hello)
+        return hello.condition.is_rejoining or self._why_stray(hello) is not None
+
+    # -- admissions --------
+
+    def _note_petition(self, hello: Hello) -> None:
+        is_empty = hello.origin.has_lost_data and hello.origin.cluster_id is None
+        if is_empty and hello.directory and hello.node in self._members.first.configuration.members:
+            self.petitions[hello.node] = (hello.directory, self._context.env.clock.now())
+
+    def learn(self, admissions: dict[NodeId, Admission]) -> None:
+        """Take committed admissions if they are newer. Stop this node if they replace its directory."""
+        if last_admission(admissions) <= last_admission(self._record.origin.admissions):
+            return
+        if self._node in admissions and admissions[self._node].directory != self._directory:
+            self._context.fail(Corrupt(_SUPERSEDED))
+        else:
+            self._store(replace(self._record, origin=replace(self._record.origin, admissions=admissions)))
+
+    def _on_greeted_again(self, peer: NodeId, payload: bytes) -> None:
+        if not self._context.config.audit:
+            hello = HELLOS.decode(payload)
+            self._context.links.conditions[peer] = hello.condition
+            self.learn(hello.origin.admissions)
+
+    def _is_admitted_by(self, hello: Hello) -> bool:
+        is_waiting = self._record.origin.has_lost_data and self.cluster_id is None
+        is_named = self._node in hello.origin.admissions and not self._is_known_otherwise(hello)
+        return is_waiting and is_named and hello.origin.cluster_id is not None
+
+    def _check_as_member(self, hello: Hello) -> str | None:
+        self._note_petition(hello)
+        if hello.origin.cluster_id != self.cluster_id:
+            return self._why_stray(hello)
+        self.learn(hello.origin.admissions)
+        reason = self._why_stray(hello)
+        if reason is None and self.is_rejoining and hello.node not in self._members.addresses():
+            with contextlib.suppress(ConfigError):
+                self._members.told_addresses[hello.node] = parse_address(hello.condition.address, "a greeting")
+                self._members.changed()
+        return reason
 
     # -- greetings --------
 
     def _origin(self) -> Origin:
         stored = self._record.origin
         known = {} if self.cluster_id is None else self._members.directories() | stored.directories
+        known |= {node: one.directory for node, one in stored.admissions.items()}
         return replace(stored, cluster_id=self.cluster_id, directories=known)
 
     def _why_stray(self, hello: Hello) -> str | None:
@@ -181,18 +269,22 @@ class Founding:
         """Handle a greeting, also that of a stranger, and return why the peer is refused."""
         if self._context.config.audit:
             return None
+        if self._is_admitted_by(hello):
+            self._formats.forget()
+            self._enter(hello.origin)
+            return NOT_YET  # the peer must first get a greeting with the id
         if self._shows_loss(hello):
             self._note_loss(hello.node)
         if self._record.origin.has_lost_data:
             return f"node {self._node}: {_LOST}"
         if self.cluster_id is not None:
-            return self._why_stray(hello)
+            return self._check_as_member(hello) or (NOT_YET if hello.is_reminder else None)
         self._sightings.pop(hello.node, None)
         if hello.origin.has_lost_data:
             return f"node {hello.node}: {_LOST}"
         if hello.origin.cluster_id is not None:
             return f"node {self._node}: {REPLACED}" if self._is_known_otherwise(hello) else None
-        if hello.node not in self._context.config.founders or not hello.directory:
+        if hello.node not in self._context.config.founders or not hello.directory or hello.condition.is_rejoining:
             return f"neither node {self._node} nor node {hello.node} has been added to the cluster yet"
         has_witness = not {self._node, hello.node}.isdisjoint(self._members.first.machine.witnesses)
         if hello.origin.is_restored != self._record.origin.is_restored and not has_witness:
@@ -207,10 +299,10 @@ class Founding:
     def _shows_loss(self, hello: Hello) -> bool:
         config, own = self._context.config, self._record.origin
         # After a restore, nodes of the former cluster may still run.
-        if own.has_lost_data or own.is_restored or config.join or self.cluster_id == 0:
+        if own.has_lost_data or own.is_restored or self.cluster_id == 0:
             return False
         if self.cluster_id is not None:  # a sole founder may have started while all later members were away
-            return self._is_known_otherwise(hello) and not self._members.peers()
+            return self._is_known_otherwise(hello) and not self._members.peers() and not own.admissions
         # Earlier releases do not send the directories.
         is_of_older_cluster = hello.origin.cluster_id == 0 and hello.versions.initial != 0
         return self._is_known_otherwise(hello) or (is_of_older_cluster and hello.node in config.founders)
@@ -218,7 +310,10 @@ class Founding:
     def _note_loss(self, peer: NodeId) -> None:
         marks.hit("founding: a node learns that it has lost its data")
         log.error("node %d knows this cluster from before: %s", peer, _LOST)
-        self._store(replace(self._record.origin, has_lost_data=True))
+        if self.cluster_id is None and self._members.first.machine.held_entries():  # only this file was lost
+            self._context.fail(Corrupt(_SUPERSEDED))
+            return
+        self._store(replace(self._record, origin=replace(self._record.origin, has_lost_data=True)))
         if self.cluster_id is not None:
             self._context.fail(ForeignData(_LOST))
 
@@ -232,7 +327,7 @@ class Founding:
         return [node for node in self._context.config.founders if node not in seen]
 
     def _maybe_found(self) -> None:
-        may_found = self.cluster_id is None and not self._record.origin.has_lost_data and not self._is_listening
+        may_found = self.cluster_id is None and not self.is_rejoining and not self._is_listening
         if may_found and self._node == min(self._context.config.founders, default=0) and not self._missing_founders():
             others = {node: directory for node, (directory, _at) in self._sightings.items()}
             directories = {self._node: self._directory} | others
@@ -241,18 +336,19 @@ class Founding:
     def _enter(self, origin: Origin) -> None:
         assert self.cluster_id is None, "a directory enters at most one cluster"
         assert origin.cluster_id is not None, "only a founded cluster can be entered"
-        self._store(origin)
+        self._store(_Record(self._directory, origin))
         if not self._context.failed.done():
             self._context.links.hurry()
-            self.on_entered()
 
-    def _store(self, origin: Origin) -> None:
+    def _store(self, record: _Record) -> None:
         """Change the record once that is durable; if the disk fails, stop the node instead."""
         listen = self._context.config.listen
         try:
             if listen.peer or listen.redis:  # no peer or client asks an embedded store for its cluster
-                write_founding(self._context.env.disk, self._directory, origin)
+                replace_all(self._context.env.disk, FOUNDING_FILE, _sealed(msgspec.json.encode(record)))
         except (StorageError, DiskFull) as cause:
             self._context.fail(cause)
         else:
-            self._record = replace(self._record, origin=origin)
+            self._record, self._context.links.admissions = record, record.origin.admissions
+            self.on_changed()
+            self._context.links.greet_again()

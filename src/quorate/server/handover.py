@@ -15,6 +15,7 @@ from quorate.store import OK, Reply
 _INTERVAL_S: Final = 0.05
 _TRANSFER_COUNT_MAX: Final = 50
 """Per interval, so that thousands of ranges do not hold their elections at once."""
+_BEHIND_COUNT_MAX: Final = 100
 _STOP_TIMEOUT_S: Final = 5.0
 
 
@@ -60,6 +61,8 @@ class Handover:
         return design.name.encode() if is_needed else None
 
     def _problems(self, targets: dict[str, int]) -> Iterator[str]:
+        if self._context.links.conditions[self._node].is_rejoining:
+            yield f"node {self._node} is getting its data back"
         for name, machine, _transfer in self._seats():
             if machine.leader is None:
                 yield f"{name} has no leader"
@@ -78,6 +81,19 @@ class Handover:
             async with asyncio.timeout(_STOP_TIMEOUT_S):
                 await self.drain()
 
+    def give_way(self) -> None:
+        """Begin to transfer the leaderships that a fit node with disk space can take at once."""
+        context = self._context
+        transfers = (
+            (seat, node)
+            for seat, node in self._successors()
+            if context.is_fit(node) and not context.space.is_short_at(node)
+            if seat.machine.match_index_of(node) >= seat.machine.commit_index - _BEHIND_COUNT_MAX
+        )
+        for seat, successor in list(islice(transfers, _TRANSFER_COUNT_MAX)):
+            seat.transfer(successor)
+        context.turn.ask()
+
     def _maybe_transfer(self) -> bool:
         transfers = list(islice(self._successors(), _TRANSFER_COUNT_MAX))
         for seat, successor in transfers:
@@ -89,4 +105,4 @@ class Handover:
         for seat in self._seats():
             if nodes := [node for node in self._followers(seat.machine) if self._context.links.is_up(node)]:
                 self._context.env.rng.shuffle(nodes)  # spreads the ranges, and avoids a node that has just hung
-                yield seat, max(nodes, key=seat.machine.match_index_of)
+                yield seat, max(list(filter(self._context.is_fit, nodes)) or nodes, key=seat.machine.match_index_of)

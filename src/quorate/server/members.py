@@ -28,9 +28,13 @@ _LOOPBACK: Final = ("127.", "localhost", "[::1]")
 _REMOVED: Final = "-"
 """The address of a removed node, whose id cannot be used again."""
 
+SPARES: Final = b"members:spares"
+"""The learners that may take the place of a lost voter."""
+
 REPLACED: Final = (
-    "the data directory of this node was replaced. The old one held votes and acknowledged writes, so the cluster "
-    "could lose data if this node continued. Restore it, or add the node with a new id and remove the old one"
+    "the data directory of this node was replaced. The old one held votes and acknowledged writes, so the node takes "
+    "no part until the other members admit it. That needs Raft, a finalized upgrade, and a majority of every group "
+    "and range without this node. Otherwise put the directory back, or replace the node by one with a new id"
 )
 
 
@@ -46,6 +50,8 @@ class Members:
         self, env: Env, config: Config, links: Links, groups: Mapping[GroupId, Replica], parts: Mapping[GroupId, Part]
     ) -> None:
         self.redis_addresses: dict[NodeId, str] = {NodeId(int(node)): text for node, text in config.redis.items()}
+        # The addresses in the greetings that this node has received while it rejoins.
+        self.told_addresses: dict[NodeId, Address] = {}
         self._env = env
         self._config = config
         self._links = links
@@ -108,7 +114,7 @@ class Members:
 
     def addresses(self) -> dict[NodeId, Address]:
         """Return the peer address of each node. This node's configuration takes precedence over the log."""
-        found: dict[NodeId, Address] = {}
+        found = dict(self.told_addresses)
         table = self._table()
         for node, (peer, _redis) in table.items():
             # Cannot happen: only `add` writes addresses, and it checks them.
@@ -167,6 +173,8 @@ class Members:
 
     def _directory_of(self, node: NodeId) -> int:
         """Return the recorded number of a node's data directory; 0 if there is none."""
+        if node in self._links.admissions:
+            return self._links.admissions[node].directory
         reply = self.query([b"HGET", _DIRECTORIES, str(node).encode()])
         return int(reply) if isinstance(reply, bytes) else self._logged_directories.get(node, 0)
 
@@ -266,7 +274,9 @@ class Members:
     def _part_of(self, node: NodeId) -> str:
         configuration = self.first.configuration
         if not configuration.is_voter(node):
-            return "learner" if node in configuration.learners else "edge"
+            if node not in configuration.learners:
+                return "edge"
+            return "spare" if self.query([b"SISMEMBER", SPARES, b"%d" % node]) == 1 else "learner"
         if configuration.view is None or node in configuration.view.replicas:
             return "voter"
         return "witness" if node in configuration.view.witnesses else "behind"
@@ -289,6 +299,7 @@ class Members:
                     address=self.redis_addresses.get(peer, ""),
                     reachable=self._links.is_up(peer),
                     match_index=first.match_index_of(peer),
+                    is_learner=peer in first.configuration.learners,
                 )
                 for peer in self.peers()
             ],
@@ -336,7 +347,7 @@ class Members:
             await asyncio.sleep(0.02)
         return is_so()
 
-    async def _working(self) -> list[NodeId]:
+    async def working(self, *, with_rejoining: bool = False) -> list[NodeId]:
         """Return the voters that store a new entry. A link proves less: its node may hang, or have a full disk."""
         await self.run([b"EXISTS", b"-"])
         first, index = self.first, self.first.state.applied_index
@@ -346,15 +357,18 @@ class Members:
 
         await self._soon(lambda: all(map(has_stored, self._reachable())))
         self.require_leadership()
-        return list(filter(has_stored, self._reachable()))
+        stored = filter(has_stored, self._reachable())
+        return [node for node in stored if with_rejoining or not self._links.conditions[node].is_rejoining]
 
-    async def _gather_groups(self) -> None:
+    async def gather_groups(self) -> None:
         """Raise NotLeader unless this node leads all groups, because a change of members must not reach only some.
 
         It first gives its groups to one of the other leaders, so a client that follows the error finds such a node.
         """
         groups = [one.group for one in self._groups.values()]
-        await self.first.context.until(lambda: all(group.leader for group in groups), "a group has no leader")
+        await self.first.context.until(
+            lambda: all(group.leader in self._reachable() for group in groups), "a group has no leader"
+        )
         for group in groups:
             if group.leader is not None and not group.is_leader:
                 await self.transfer(group.leader)
@@ -363,18 +377,26 @@ class Members:
     def check_restart(self) -> None:
         """Raise Refused if a group or range needs this node for its majority, because other nodes are down."""
         me, others = self._env.node, list(filter(self._links.is_up, self.peers()))
+        others = [node for node in others if not self._links.conditions[node].is_rejoining]
         for name, machine, _transfer in (seat for part in self._parts.values() for seat in part.seats()):
             voters = machine.configuration.voters
             away = [node for node in voters if node != me and node not in others]
             if away and has_majority(voters, [me, *others]) and not has_majority(voters, others):
                 raise Refused(f"{name} has no majority without this node while nodes {away} are down; FORCE overrides")
 
-    async def add(self, node: NodeId, peer: str, redis: str) -> None:
-        """Add a running node."""
+    async def add(self, node: NodeId, peer: str, redis: str, *, is_spare: bool = False) -> None:
+        """Add a running node, as a voter or as a spare."""
+        if is_spare and self.first.configuration.is_voter(node):
+            raise Refused(f"node {node} is a voter; a spare needs a new id")
         parse_address(redis, f"node {node}")
         self._check_newcomer(node, peer)
-        await self._gather_groups()
+        await self.gather_groups()
         await self._set(node, f"{peer} {redis}")
+        if is_spare:
+            for group in self._groups.values():
+                await group.reconfiguration.add_learner(node)
+            await self.run([b"SADD", SPARES, b"%d" % node])
+            return
         for part in self._parts.values():
             await part.add_member(node)
 
@@ -414,7 +436,7 @@ class Members:
             able = [one for one in others if self._links.is_up(one) and one not in first.machine.witnesses]
             await self.transfer(max(able or others, key=first.match_index_of))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
-        await self._gather_groups()
+        await self.gather_groups()
         self._leaving[node] = None
         try:
             for part in parts:
@@ -430,7 +452,7 @@ class Members:
             await self._set(node, _REMOVED)
 
     async def _check_risks(self, node: NodeId) -> None:
-        working = await self._working()
+        working = await self.working()
         for part in self._parts.values():
             if risk := part.risk_of_removal(node, working):
                 raise Refused(f"node {node} stays a member. Without it, {risk}. Repair that first, or use --force")

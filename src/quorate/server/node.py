@@ -30,6 +30,7 @@ from quorate.server.eviction_view import EvictionView
 from quorate.server.formats import Formats
 from quorate.server.founding import FOUNDING_FORMAT, Founding
 from quorate.server.handover import Handover
+from quorate.server.healing import Healer
 from quorate.server.kinds import open_keyspaces, settle_undeclared
 from quorate.server.members import REPLACED, Members
 from quorate.server.memory import STEP_INTERVAL
@@ -121,8 +122,10 @@ class Node:
         self.version = ""
         # How long a founder with an empty directory listens for later members; see `founding.py`.
         self.listening_span = Duration(0)
+        # Why it must wait for them however long that takes; empty if it may found a cluster.
+        self.why_not_new = ""
+        self.healer: Healer | None = None
         self._client_tls = client_tls
-        self._founding: Founding | None = None
         self._early: EarlyRequests | None = None
         self._context: PartContext | None = None
         self._chooser: Chooser | Gate | None = None
@@ -211,20 +214,26 @@ class Node:
 
     async def _find_cluster(self) -> None:
         """Listen for peers, and hold requests until this node belongs to a cluster."""
-        founding = self._founding = Founding(self.context, self.members, self.formats, self._client_tls)
+        founding = Founding(self.context, self.members, self.formats, self._client_tls)
+        healer = self.healer = Healer(self.context, self.members, founding, self.handover, self._parts_in_use)
+        self._administration.replacements, self.actions[b"PROBE"] = healer.replacements, healer.probe
         if self.config.listen.peer:  # an embedded store has no peers
             self.peer_address = await self.links.start(parse_address(self.config.listen.peer, "listen.peer"))
             self.on_look.append(founding.look)
-        await founding.start(self.listening_span)
+        await founding.start(self.listening_span, self.why_not_new)
+        self.on_look += healer.start()
         if founding.refusal is not None:
             early = self._early = EarlyRequests(self.context, self._lanes, lambda: founding.refusal)
             lanes, self._lanes = self._lanes, early.lanes
 
-            def serve() -> None:
-                early.release()
-                self._lanes = lanes
+            def maybe_serve() -> None:
+                early.is_refusing = founding.is_rejoining and founding.refusal is not None
+                if founding.refusal is None:
+                    early.release()
+                    self._lanes = lanes
 
-            founding.on_entered = serve
+            healer.rejoin.on_changed = maybe_serve
+            maybe_serve()
             self.on_look.append(early.look)
 
     def _open_keyspaces(self, stored: StoredKeys) -> None:
@@ -328,8 +337,8 @@ class Node:
         self.is_stopped = self.env.background.is_stopped = True
         if self._early is not None:
             self._early.stop()
-        if self._founding is not None:
-            await self._founding.stop()
+        if self.healer is not None:
+            await self.healer.stop()
         if self.sql is not None:
             self.sql.stop()
         await self._administration.stop()
@@ -477,17 +486,17 @@ class Node:
     def publish(self, channel: bytes, payload: bytes) -> int:
         """Send a message to the subscribers on every node; return the number of subscribers on this one."""
         message = len(channel).to_bytes(4, "big") + channel + payload
-        for peer in self.members.peers():
+        for peer in self.members.peers() if self.context.has_caught_up() else ():
             self.links.send(peer, Kind.PUBLISH, message)
         return self._deliver(channel, payload)
 
     def _deliver(self, channel: bytes, payload: bytes) -> int:
-        return self.on_publish(channel, payload) if self.on_publish is not None else 0
+        return self.on_publish(channel, payload) if self.on_publish is not None and self.context.has_caught_up() else 0
 
     def _on_published(self, _sender: NodeId, payload: bytes) -> None:
         size_bytes = int.from_bytes(payload[:4], "big")
-        if self.on_publish is not None and len(payload) >= 4 + size_bytes:
-            self.on_publish(payload[4 : 4 + size_bytes], payload[4 + size_bytes :])
+        if len(payload) >= 4 + size_bytes:
+            self._deliver(payload[4 : 4 + size_bytes], payload[4 + size_bytes :])
 
     def watch(self, watcher: Callable[[Change], None]) -> int:
         """Call `watcher` for every change that this node applies from now on; return its current revision."""
@@ -516,7 +525,7 @@ class Node:
         return self._chooser.subscribe(db, prefix, listener) if self._chooser else []
 
     def _changed(self, change: Change) -> None:
-        for listener in list(self._watchers):
+        for listener in list(self._watchers) if self.context.has_caught_up() else ():
             listener(change)
 
     def _on_replaced(self) -> None:
@@ -550,8 +559,8 @@ class Node:
             info.counters["cluster_format_version"] = info.format
         self.time.describe(info)
         describe_backups(self.members, self.config.backups, info)
-        if self._founding is not None:
-            self._founding.describe(info)
+        if self.healer is not None:
+            self.healer.describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)
@@ -559,7 +568,10 @@ class Node:
 
     def admin(self, name: bytes, args: list[bytes], caller: Caller) -> None:
         """Start an administrative command (see `Administration`). The caller gets the reply later."""
-        if name == b"SQL" and self.sql is not None:
+        if name == b"SQL" and not self.context.has_caught_up():  # it does not know the users yet
+            caller.complete(ReplyError("UNREACHABLE", "this node is getting its data back; nothing was done"))
+            caller.flush()
+        elif name == b"SQL" and self.sql is not None:
             self.sql.ask(args, caller)
         else:
             self._administration.begin(name, args, caller)

@@ -12,6 +12,8 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId, RequestKey
 from quorate.kernel.errors import QuorateError, TimedOut
@@ -100,6 +102,23 @@ class PartContext:
     write_to_group: Callable[[GroupId, Command, Caller], None] | None = None
     # Whether a holder in this process still relies on its lease, which it could not renew while the loop was blocked.
     relies_on_lease: Callable[[bytes], bool] = lambda _holder: False
+    # False while the groups of a node that has lost its data lack entries from before that.
+    has_caught_up: Callable[[], bool] = lambda: True
+
+    def admission_of(self, node: NodeId) -> int:
+        """Return the number of the admission of a node's directory; 0 if it has its first one."""
+        return self.links.admissions[node].number if node in self.links.admissions else 0
+
+    def is_fit(self, node: NodeId) -> bool:
+        """Return whether a node is reachable, and reports nothing that should keep it from leading."""
+        return (node == self.env.node or self.links.is_up(node)) and self.links.conditions[node].is_fit
+
+    def report(self, **changes: Any) -> None:
+        """Change fields of this node's `Condition`, and tell its peers."""
+        conditions, node = self.links.conditions, self.env.node
+        if (changed := replace(conditions[node], **changes)) != conditions[node]:
+            conditions[node] = changed
+            self.links.greet_again()
 
     async def ask_group(self, group: int, args: list[bytes], key: RequestKey | None) -> Any:
         """Run a command in the system database of a shared group, and return its reply; errors too."""

@@ -17,6 +17,7 @@ from quorate.protocols.ordering import (
     Committed,
     Compact,
     Configuration,
+    EntriesLost,
     Entry,
     PeerBusy,
     PeerLost,
@@ -134,7 +135,7 @@ class Replica(Part):
             on_persist=self._on_persist,
         )
         self.group.attach(self.host)
-        self._reconfiguration = Reconfiguration(context, self.group, self.machine)
+        self.reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
         self._short_writes = ShortWrites(context.space, self.group, self.state)
         self._evictor = Evictor(self.group, self.state, context.turn.ask)
@@ -283,6 +284,8 @@ class Replica(Part):
         self.host.call(PeerBusy(peer))
 
     def _on_output(self, output: Output) -> None:
+        if type(output) is EntriesLost and self.context.links.conditions[output.peer].is_rejoining:
+            return
         had_leader = self.group.leader is not None
         self._tentative.on_output(output)
         if type(output) is Committed:
@@ -457,7 +460,7 @@ class Replica(Part):
 
     async def add_member(self, node: NodeId) -> None:
         """Add a voter."""
-        await self._reconfiguration.add(node)
+        await self.reconfiguration.add(node)
 
     def risk_of_removal(self, node: NodeId, working: Collection[NodeId]) -> str | None:
         """Return why the other voters could not accept writes."""
@@ -470,7 +473,7 @@ class Replica(Part):
 
     async def remove_member(self, node: NodeId) -> None:
         """Remove a voter or learner."""
-        await self._reconfiguration.remove(node)
+        await self.reconfiguration.remove(node)
 
     def seats(self) -> Iterator[Seat]:
         """Yield this group, if its design can transfer leadership."""
@@ -479,7 +482,7 @@ class Replica(Part):
 
     async def transfer_leadership(self, to: NodeId) -> None:
         """If this node leads the group, transfer leadership."""
-        await self._reconfiguration.transfer_leadership(to)
+        await self.reconfiguration.transfer_leadership(to)
 
     def match_index_of(self, node: NodeId) -> LogIndex:
         """Return the highest log index that a peer is known to have; 0 if this node is not the leader."""

@@ -29,21 +29,29 @@ class Reconfiguration:
 
     async def add(self, node: NodeId) -> None:
         """Add a node as a learner, and make it a voter when it has caught up, so that no quorum waits for it."""
+        if node not in self._machine.configuration.voters:
+            await self.add_learner(node)
+            await self.set_voters(tuple(sorted({*self._machine.configuration.voters, node})))
+
+    async def add_learner(self, node: NodeId) -> None:
+        """Add a learner, and wait until it could vote."""
         voters, learners = self._machine.configuration.voters, self._machine.configuration.learners
-        if node not in voters:
-            await self._reconfigure(voters, tuple(sorted({*learners, node})))
-            if node not in self._machine.witnesses:
-                await self._wait_for_learner(node)
-            await self._context.until(
-                lambda: self._context.cluster.knows_directory(node),  # before it has a vote that it could forget
-                f"node {node} is not reachable and is still a learner; start it, and run the command again",
-            )
-            # The machine refuses a change until the previous one is committed.
-            await self._context.until(
-                lambda: self._group.configuration == self._machine.configuration,
-                f"node {node} is at most a learner; run the command again",
-            )
-            await self._reconfigure(tuple(sorted({*voters, node})), _without(learners, node))
+        await self._reconfigure(voters, tuple(sorted({*learners, node})))
+        if node not in self._machine.witnesses:
+            await self._wait_for_learner(node)
+        await self._context.until(
+            lambda: self._context.cluster.knows_directory(node),  # before it has a vote that it could forget
+            f"node {node} is not reachable and is still a learner; start it, and run the command again",
+        )
+        # The machine refuses a change until the previous one is committed.
+        await self._context.until(
+            lambda: self._group.configuration == self._machine.configuration,
+            f"node {node} is at most a learner; run the command again",
+        )
+
+    async def set_voters(self, voters: tuple[NodeId, ...]) -> None:
+        """Change the voters in one step. All other members become or stay learners."""
+        await self._reconfigure(voters, tuple(one for one in self._machine.configuration.members if one not in voters))
 
     async def remove(self, node: NodeId) -> None:
         """Remove a voter or learner."""

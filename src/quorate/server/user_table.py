@@ -8,7 +8,7 @@ from typing import Final, cast
 import msgspec
 
 from quorate.doors.access import Users
-from quorate.kernel.errors import Conflict, QuorateError, Refused
+from quorate.kernel.errors import Conflict, Overloaded, QuorateError, Refused
 from quorate.server.config.loader import users_in
 from quorate.server.node import Node
 from quorate.server.raft_recovery import SYSTEM_DB
@@ -65,7 +65,9 @@ class UserTable:
         return data, version
 
     async def catch_up(self) -> None:
-        """Wait briefly for the changes that were acknowledged before."""
+        """Wait briefly for the changes that were acknowledged before. Raise Overloaded while the node rejoins."""
+        if not self._node.context.has_caught_up():  # a client would take a refused login for a wrong password
+            raise Overloaded("this node is getting its data back, and does not know the users yet; use another node")
         if self._node.first.group.leader is not None:
             with suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(_CATCH_UP_S):

@@ -19,7 +19,7 @@ from quorate.storage.inventory import note_state, require_states
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
-from quorate.storage.scan import Cut, Log, Segment, read_all
+from quorate.storage.scan import Cut, Log, Segment, read_all, verify_segment
 from quorate.storage.small_files import replace_all
 from quorate.storage.table import Table
 from quorate.storage.volatile import MemoryDisk
@@ -62,4 +62,5 @@ __all__ = [
     "split_chunks",
     "split_streams",
     "state_format",
+    "verify_segment",
 ]

@@ -22,8 +22,8 @@ class Erasure(NamedTuple):
 
 
 REMEDY = (
-    "Remove this node from the cluster, empty its data directory and add it again under a new id; its peers send it "
-    "all data. Restore a cluster of one node from a snapshot."
+    "Start the node while the other members run: if they have a majority without it, they send it all data again. "
+    "Otherwise add it with an empty data directory under a new id, or restore a cluster of one node from a snapshot."
 )
 """What an operator must do when the state is damaged."""
 

@@ -109,13 +109,13 @@ def encode_block_header(
     return body + _CRC.pack(google_crc32c.value(body + _PLACE.pack(number, offset)))
 
 
-def decode_block_header(data: bytes, offset: int, *, number: int) -> BlockHeader | None:
-    """Return the block header at an offset of a segment's bytes; None if there is no valid header."""
+def decode_block_header(data: bytes, offset: int, *, number: int, origin: int = 0) -> BlockHeader | None:
+    """Return the block header at an offset of a segment's bytes from `origin` on; None if there is no valid header."""
     body = data[offset : offset + BLOCK_HEADER_BYTES - 4]
     if len(data) < offset + BLOCK_HEADER_BYTES or not body.startswith(BLOCK_MAGIC):
         return None
     if _CRC.unpack_from(data, offset + BLOCK_HEADER_BYTES - 4)[0] != google_crc32c.value(
-        body + _PLACE.pack(number, offset)
+        body + _PLACE.pack(number, origin + offset)
     ):
         return None
     _magic, content_bytes, first, last, durable, crc = _BLOCK.unpack(body)

@@ -387,6 +387,10 @@ class LMDBBase:
         if self._file.damage is not None:
             raise Corrupt(self._file.damage)
 
+    def tolerate_damage(self) -> None:
+        """Pass `require_undamaged` again, because only a check has met the damage, and its caller repairs it."""
+        self._file.damage = None
+
     def lost_files(self) -> list[Path]:
         """Return the file if another program has removed or replaced it."""
         return self._file.lost_files()

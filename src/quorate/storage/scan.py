@@ -20,12 +20,14 @@ before its successor was created. The log itself cannot show that its last block
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 
 from quorate.env import Disk
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import Corrupt, DiskError, ForeignData
+from quorate.storage.base import REMEDY
 from quorate.storage.blocks import (
     BLOCK_HEADER_BYTES,
     BLOCK_MAGIC,
@@ -43,11 +45,7 @@ from quorate.storage.extent import EXTENT_FILE, Extent, read_extent
 LOG_PREFIX = "log/"
 SUFFIX = ".wal"
 
-ADVICE = (
-    "The node may have lost votes and entries that it acknowledged, so it must not use this data: "
-    "remove it from the cluster, empty its data directory and add it again under a new id; its peers send it all data. "
-    "Restore a cluster of one node from a snapshot."
-)
+ADVICE = f"The node may have lost votes and entries that it acknowledged, so it must not use this data. {REMEDY}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -204,6 +202,20 @@ def _cut_or_raise(segment: Segment, data: bytes, reason: str, *, is_last: bool) 
             )
         found = data.find(BLOCK_MAGIC, found + 1)
     segment.cut = Cut(name=segment.name, offset=offset, byte_count=len(data) - offset, reason=reason)
+
+
+def verify_segment(disk: Disk, segment: Segment) -> Iterator[int]:
+    """Read the blocks of a segment of an open log, and yield the size of each. Raise Corrupt."""
+    name, offset, end_offset = segment.name, HEADER_BYTES, segment.end_offset
+    with suppress(FileNotFoundError), closing(disk.open(name)) as file:  # the log may have removed it
+        read_header(name, segment.number, file.read(0, HEADER_BYTES), is_last=False)
+        while offset < end_offset:
+            block = decode_block_header(file.read(offset, BLOCK_HEADER_BYTES), 0, number=segment.number, origin=offset)
+            size_bytes = BLOCK_HEADER_BYTES + (block.content_bytes if block else 0)
+            if block is None or content_of(file.read(offset, size_bytes), 0, block) is None:
+                raise Corrupt(f"{name}: the block at offset {offset} is damaged. {ADVICE}")
+            offset += size_bytes
+            yield size_bytes
 
 
 def _check_chain(segments: Sequence[Segment]) -> None:

@@ -115,7 +115,7 @@ class WriteAheadLog:
         self._inline_bytes_max = inline_bytes_max
         # File length of the last segment, including reserved space.
         self._reserved_offset = 0
-        self._segments: list[Segment] = []
+        self.segments: list[Segment] = []
         self._file: File | None = None
         # The buffer: frames that are not written yet.
         self._parts: list[bytes] = []
@@ -195,7 +195,7 @@ class WriteAheadLog:
         found = self.recovery
         for _ in found.read():
             await asyncio.sleep(0)
-        self._segments = list(found.segments)
+        self.segments = list(found.segments)
         self.directory = found.directory if found.segments else directory
         if found.segments:
             last = found.segments[-1]
@@ -291,12 +291,12 @@ class WriteAheadLog:
 
     def _lacks_space(self) -> bool:
         """Return whether writing the buffer would use space that is kept for checkpoints."""
-        growth = self._segments[-1].end_offset + BLOCK_HEADER_BYTES + self._waiting_bytes - self._reserved_offset
+        growth = self.segments[-1].end_offset + BLOCK_HEADER_BYTES + self._waiting_bytes - self._reserved_offset
         return growth > 0 and self._disk.free_bytes() < growth + self._free_bytes_min // 16
 
     def _write_block(self) -> None:
         """Append the buffer as a block, or a mark if it is empty; if it does not fit, truncate the partial write."""
-        file, segment = self._open_file(), self._segments[-1]
+        file, segment = self._open_file(), self.segments[-1]
         content = b"".join(self._parts)
         header = encode_block_header(
             content,
@@ -337,7 +337,7 @@ class WriteAheadLog:
 
     def _truncate_reserved(self, file: File) -> None:
         """Truncate the file after the last valid block."""
-        self._reserved_offset = self._segments[-1].end_offset
+        self._reserved_offset = self.segments[-1].end_offset
         file.truncate(self._reserved_offset)
 
     def _sync_inline(self) -> None:
@@ -388,8 +388,8 @@ class WriteAheadLog:
         self.on_stable(ordinal)
 
     def _record_extent(self) -> File:
-        first_segment = self._segments[0].number if self._may_record_start() else 0
-        self._extent.write(first_segment, self._segments[-1].number, self.stable_ordinal)
+        first_segment = self.segments[0].number if self._may_record_start() else 0
+        self._extent.write(first_segment, self.segments[-1].number, self.stable_ordinal)
         return self._extent.file
 
     def _on_timer(self) -> None:
@@ -451,7 +451,7 @@ class WriteAheadLog:
         return self._file
 
     def _is_roll_due(self) -> bool:
-        segment = self._segments[-1]
+        segment = self.segments[-1]
         bytes_max = self._segment_bytes_max // 16 if self.is_tight else self._segment_bytes_max
         if segment.end_offset < bytes_max or segment.last_ordinal < segment.first_ordinal:
             return False
@@ -483,7 +483,7 @@ class WriteAheadLog:
         self._truncate_reserved(file)
         # Needed even if no mark was written above: the mark of an idle log is not synced when written.
         yield file
-        yield from self._begin_segment(self._segments[-1].number + 1)
+        yield from self._begin_segment(self.segments[-1].number + 1)
         file.close()
         yield self._record_extent()
 
@@ -511,7 +511,7 @@ class WriteAheadLog:
         yield from (file, None)
         self._file = file
         self._reserved_offset = HEADER_BYTES
-        self._segments.append(
+        self.segments.append(
             Segment(
                 name=name,
                 number=number,
@@ -536,8 +536,8 @@ class WriteAheadLog:
             else:
                 kept.append((barrier, group, ordinal))
         self._releases = kept
-        while len(self._segments) > 1 and not self.holding_back():
-            self._released.append(self._segments.pop(0))
+        while len(self.segments) > 1 and not self.holding_back():
+            self._released.append(self.segments.pop(0))
         if not self._released or (self._remover is not None and not self._remover.done()):
             return
         if self._last_sync_s > ROLL_SYNC_S_MAX:
@@ -561,18 +561,18 @@ class WriteAheadLog:
 
         Complexity: O(groups in the segment).
         """
-        oldest = self._segments[0].last_ordinals
+        oldest = self.segments[0].last_ordinals
         return tuple(sorted(group for group, last in oldest.items() if self._floors.get(group, 0) <= last))
 
     @property
     def log_bytes(self) -> int:
         """Total size of all segments."""
-        return sum(segment.end_offset for segment in self._segments)
+        return sum(segment.end_offset for segment in self.segments)
 
     @property
     def segment_count(self) -> int:
         """The number of segments."""
-        return len(self._segments)
+        return len(self.segments)
 
     async def close(self) -> None:
         """Write and sync the buffer unless the disk is full or has failed; then write a final mark."""

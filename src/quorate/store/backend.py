@@ -25,13 +25,14 @@ class PeerInfo(msgspec.Struct, kw_only=True):
     reachable: bool
     # Highest log index known to be on its disk; 0 if this node is not the leader.
     match_index: LogIndex
+    is_learner: bool = False
 
 
 class MemberInfo(NamedTuple):
     """A member of the cluster, as `MEMBERS` reports it."""
 
     node: NodeId
-    # "voter", "learner" or "edge"; with views also "witness", or "behind" for a voter that is not in sync.
+    # "voter", "learner", "spare" or "edge"; with views also "witness", or "behind" for a voter that is not in sync.
     part: str
     # Addresses for other nodes and for Redis clients, `host:port`; "?" if unknown.
     peer: str
@@ -123,6 +124,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     has_stopped: bool = False
     # Chosen when the cluster was founded; "0" before format 4, and empty if the node is in no cluster yet.
     cluster_id: str = "0"
+    # Why clients should use another node; and what else the cluster is repairing, or cannot repair.
+    ailments: list[str] = []
+    repairs: list[str] = []
     # The state of the backups in words, the newest time that they can restore, and what fails; empty without backups.
     backups: str = ""
     restorable_ms: int = 0

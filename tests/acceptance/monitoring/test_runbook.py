@@ -8,6 +8,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import threading
@@ -53,7 +54,6 @@ class Site:
             "CLUSTER": "certs",
             "LOG": str(first.log),
             "BACKUPS": "backups",
-            "OTHER": "2",
             "no_proxy": "*",
         }
 
@@ -135,6 +135,13 @@ def restarted(site):
     site.nodes[1].end(signal.SIGKILL)
     site.nodes[1].start()
     yield "node 1 of cluster.*node 1 of cluster"
+
+
+def wiped(site):
+    site.nodes[3].end(signal.SIGKILL)
+    shutil.rmtree(site.nodes[3].data)
+    site.nodes[3].start()
+    yield "leader"
 
 
 def paused_leaders(site):
@@ -268,7 +275,8 @@ INCIDENTS = {
     "DiskShort": partial(drilled, "short-disk", [1], "OK.*free_bytes.*log_bytes.*state_bytes"),
     "LeaderFlapping": paused_leaders,
     "SlowRequests": partial(drilled, "slow-disk", [1], r"(replication|replicas|transaction) \d{3}"),
-    "SlowDisk": partial(drilled, "slow-disk", [1], "node 2 is now the leader.*sync"),
+    "SlowDisk": partial(drilled, "slow-disk", [1], "sync"),
+    "DataDamaged": wiped,
     "QueueUnattended": unattended,
     "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
     "SqlBlocked": forgotten_transaction,

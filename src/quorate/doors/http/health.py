@@ -15,7 +15,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
     if path == "/live":  # never depends on peers: restarting a node does not restore a quorum
         problem = None
     elif path == "/health":
-        problem, risks = "; ".join(info.failures) or _health_problem(info), "; ".join(_risks(info))
+        problem, risks = "; ".join(info.failures + info.ailments) or _health_problem(info), "; ".join(_risks(info))
         fine += risks and f", but {risks}"
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
@@ -24,7 +24,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None
         # With a full disk, this node misses committed entries, and linearizable reads wait for them.
         full = info.write_refusal if info.counters.get("disk_is_full") else None
-        problem = _problem(info) or full or late or slow
+        problem = "; ".join(info.ailments) or _problem(info) or full or late or slow
     elif path.startswith("/ready/"):
         problem = _keyspace_problem(info, path.removeprefix("/ready/"))
     else:
@@ -37,6 +37,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
 def _risks(info: NodeInfo) -> Iterator[str]:
     if info.counters.get("disk_is_short"):
         yield "the disk is short of space"
+    yield from info.repairs
     yield from info.clock_problems
     yield from info.recent_failures
     yield from (f"node {peer.node} is not reachable" for peer in info.peers if not peer.reachable)

@@ -1,4 +1,4 @@
-"""The invariant of disk faults: a node that has forgotten anything from its log never talks to its peers again.
+"""The invariant of disk faults: a node that has forgotten anything from its log has no link without an admission.
 
 A lost write needs an unlucky election too, so the histories of clients would show such a node only rarely.
 """
@@ -39,6 +39,9 @@ class AmnesiaCheck:
             return
 
         def on_found(peer: NodeId) -> None:
+            if before.directory != node.wal.directory and node.context.admission_of(number):
+                self._sound[number] = node
+                return
             self._failure = Failed(
                 "lost write",
                 f"node {number} had synced {before.stable_ordinal} frames of its log and has kept {recovered}, "

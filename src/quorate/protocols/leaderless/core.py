@@ -234,6 +234,8 @@ class Leaderless(Machine):
                     self.hints.guests.clear()  # their dots also begin at the time of a stamp
                 self._cells.purge()
                 self.hints.maybe_expire()
+                for peer in self.owners.peers if self.owners.is_refilling else ():
+                    self.owners.tell(peer)  # it answers if it has a later topology
             case calls.PeerUp(node):
                 self.owners.down.pop(node, None)
                 self.hints.on_peer_up(node)
@@ -312,6 +314,8 @@ class Leaderless(Machine):
                 for number in numbers:
                     if not self.writes.on_written(number, sender) and not self.hints.on_written(number):
                         self.reads.on_written(number, sender)
+            case messages.Ask() | messages.Fetch() if self.owners.is_refilling:
+                pass
             case messages.Ask():
                 self.replica.on_ask(sender, part)
             case messages.Told():

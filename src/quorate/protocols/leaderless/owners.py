@@ -74,6 +74,8 @@ class Owners:
         self.node = node
         # Unreachable according to the failure detector.
         self.down: dict[NodeId, None] = {}
+        # Set by the host while this node lacks cells that it had acknowledged. It then is no source for others.
+        self.is_refilling = False
         self._step = step
         self._is_sloppy = is_sloppy
         self.phase = 0

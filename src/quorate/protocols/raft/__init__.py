@@ -1,7 +1,7 @@
 """Raft consensus: one leader orders commands, and a majority commits them."""
 
 from quorate.protocols.raft.config import RaftConfig
-from quorate.protocols.raft.core import Raft
+from quorate.protocols.raft.core import Raft, Rejoined
 from quorate.protocols.raft.invariants import ClusterHistory, check_cluster
 from quorate.protocols.raft.leader import Shared
 from quorate.protocols.raft.log import RaftLog
@@ -42,6 +42,7 @@ __all__ = [
     "RaftRecord",
     "ReadIndexRequest",
     "ReadIndexResponse",
+    "Rejoined",
     "Replicate",
     "RequestVote",
     "Role",

@@ -41,6 +41,7 @@ from quorate.kernel import (
 from quorate.protocols.ordering import (
     Campaign,
     Compact,
+    Configuration,
     PeerBusy,
     PeerLost,
     Propose,
@@ -76,6 +77,12 @@ from quorate.protocols.raft.state import ELECTION, HEARTBEAT, TRANSFER
 # for its follower to wait, because it may no longer lead.
 _BUSY_TIMEOUT_COUNT: Final = 5
 _SILENT_TIMEOUT_COUNT: Final = 20
+
+
+class Rejoined(Call, frozen=True, gc=False, tag=True):
+    """Tell a node with an empty log the members at its floor, because no entry names the first members."""
+
+    configuration: Configuration
 
 
 class Raft(Elections, Membership, Reads, Following):
@@ -118,6 +125,7 @@ class Raft(Elections, Membership, Reads, Following):
         SnapshotSent: "_on_snapshot_sent",
         PeerLost: "_on_peer_lost",
         PeerBusy: "_on_peer_busy",
+        Rejoined: "_on_rejoined",
     }
     # Pre-votes carry a term that has not begun, so the handlers of votes check terms themselves.
     _CHECKED_BY_HANDLER: ClassVar[frozenset[type[Message]]] = frozenset({RequestVote, VoteResult})
@@ -165,6 +173,8 @@ class Raft(Elections, Membership, Reads, Following):
             marks.hit("raft: ignored a message that is not Raft's")
             return
         term: int = message.term  # type: ignore[attr-defined]  # all Raft messages have a term
+        if term < self.floor[0]:
+            return
         if self.term < term and kind not in self._CHECKED_BY_HANDLER:
             # §5.1: a node that sees a newer term becomes a follower in that term.
             self._become_follower(term, sender if kind is AppendEntries else None)
@@ -221,6 +231,12 @@ class Raft(Elections, Membership, Reads, Following):
     def _on_campaign(self, _call: Campaign) -> None:
         if isinstance(self.role, Follower) and self.leader is None and self._may_campaign:
             self._campaign()
+
+    def _on_rejoined(self, call: Rejoined) -> None:
+        if not self.log.last_index:
+            self.log.reset(SnapshotMarker(LogIndex(0), 0, call.configuration))
+            self._persist((self.log.snapshot,))
+            self._use_configuration()
 
     def _on_compact(self, call: Compact) -> None:
         """Compact the log up to a checkpoint (§7); recovery starts from the marker."""

@@ -167,7 +167,7 @@ class Elections(Leading):
 
     def _is_up_to_date(self, message: RequestVote) -> bool:
         """Return whether a candidate's log is at least as up to date as this one (§5.4.1)."""
-        return (message.last_term, message.last_index) >= (self.log.last_term, self.log.last_index)
+        return (message.last_term, message.last_index) >= max((self.log.last_term, self.log.last_index), self.floor)
 
     # Results.
 

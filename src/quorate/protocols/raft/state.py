@@ -58,6 +58,10 @@ TRANSFER = "transfer"
 class RaftState(Replicator):
     """Term, vote, log, commit index and role, with the effects that depend on them."""
 
+    # Set by the host of a node that has lost its disk: term and index of an entry that was committed without it
+    # afterwards. The node ignores earlier terms, and helps only a log with that entry to win (decision 0048).
+    floor = (0, 0)
+
     def __init__(self, config: RaftConfig, records: Iterable[Record], rng: random.Random) -> None:
         super().__init__()
         self.config = config
@@ -301,6 +305,8 @@ class RaftState(Replicator):
         Thesis §4.2.2: a removed node still campaigns until it knows that the new configuration is committed. It may be
         the only node with that entry, so it must reject the other candidates, although they may need its vote.
         """
+        if (self.log.last_term, self.log.last_index) < self.floor:
+            return False
         configurations = self.log.configurations
         if configurations[-1][1].is_voter(self.node):
             return True

@@ -78,6 +78,8 @@ class RangeState(msgspec.Struct, array_like=True):
     forgotten_s: int = -1
     # See `Require`.
     catalog_version: int = 0
+    # An entry was committed by nodes that knew this admission, so the node that it admits may get this state.
+    admission: int = 0
 
 
 STATES: Final[Codec[RangeState]] = Codec(RangeState)
@@ -149,6 +151,7 @@ class RangeMachine:
     def advance(self, batch: Batch) -> None:
         """Apply the times of an entry, before its changes."""
         state = self.state
+        state.admission = max(state.admission, batch.admission)
         if state.frozen_for:
             return
         state.time = max(state.time, batch.time)

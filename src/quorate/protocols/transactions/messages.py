@@ -262,6 +262,8 @@ class Batch(msgspec.Struct, array_like=True, gc=False):
     floor: int
     # Each with the epoch for which it was made.
     changes: list[tuple[int, Change]]
+    # The last admission that the leader knew.
+    admission: int = 0
 
 
 # -- responses --------

@@ -121,9 +121,11 @@ class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     heartbeat_interval_ms: int = 80
     # A request without an answer fails after this time.
     request_timeout_ms: int = 5_000
-    # The copies of ranges on a member that is unreachable for this time are replaced on other nodes; 0: never. Greater:
-    # longer restarts copy no data, but the ranges tolerate one failure less for longer.
+    # A member that is unreachable for this time is replaced by a spare, and its ranges get other copies; 0: never.
+    # Greater: longer restarts copy no data, but the cluster tolerates one failure less for longer.
     replace_after_ms: int = 600_000
+    # A node whose syncs take longer for 2 s gives up leadership and reports that it is unhealthy; 0: never.
+    slow_sync_ms: int = 100
 
 
 class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -149,6 +151,10 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Memory for the data of all groups and keyspaces: changes since the last checkpoint, their log entries, and cached
     # values. Greater: fewer checkpoints and fewer reads from disk.
     memory_bytes_max: int = 256 << 20
+    # A node begins to read all its data, and to compare it with its peers, this often; 0: never.
+    scrub_interval_s: int = 86_400
+    # The speed of that. A key counts as at least 1 KiB. Greater: damage is found sooner, with more load.
+    scrub_bytes_per_s: int = 4 << 20
 
 
 class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

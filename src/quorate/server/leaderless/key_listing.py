@@ -29,6 +29,7 @@ class _Question(msgspec.Struct, array_like=True, tag=0):
     token: int
     first: int
     key_count: int
+    is_refill: bool = False
 
 
 class _Answer(msgspec.Struct, array_like=True, tag=1):
@@ -113,7 +114,7 @@ class KeyListing:
         # A peer of an older release does not answer. Until it is upgraded, a scan covers only this node's copies.
         if _are_met(needs, pages) or any(0 < context.links.version_of(peer) < 3 for peer in owners.peers):
             return list(pages.values())
-        token = self._token = context.env.rng.getrandbits(62) if self._token is None else self._token + 1
+        token = self._next_token()
         question = self._head + _MESSAGES.encode(_Question(token, first, key_count))
         asked = [peer for peer in owners.peers if context.links.send(peer, Kind.LISTING, question)]
         inbox = self._inboxes[token] = asyncio.Queue()
@@ -136,6 +137,26 @@ class KeyListing:
             raise CommandError("UNREACHABLE", f"too few owners of some keys answered for level {level}; try again")
         return list(pages.values())
 
+    def _next_token(self) -> int:
+        self._token = self._context.env.rng.getrandbits(62) if self._token is None else self._token + 1
+        return self._token
+
+    async def page_of(self, peer: NodeId, first: int) -> leaderless.Page | None:
+        """Return cells of a peer for a refill; None if it does not answer, or uses other topologies."""
+        token = self._next_token()
+        question = _Question(token, first, _FILL_KEY_COUNT, is_refill=True)
+        if not self._context.links.send(peer, Kind.LISTING, self._head + _MESSAGES.encode(question)):
+            return None
+        inbox = self._inboxes[token] = asyncio.Queue()
+        try:
+            async with asyncio.timeout(self._context.config.request_timeout / seconds(1)):
+                _sender, answer = await inbox.get()
+        except TimeoutError:
+            return None
+        finally:
+            del self._inboxes[token]
+        return answer.page if answer.plans == self._state.owners.plans else None
+
     def on_frame(self, sender: NodeId, payload: bytes) -> None:
         """Handle a question or an answer of a peer; ignore invalid data."""
         try:
@@ -145,7 +166,9 @@ class KeyListing:
         if isinstance(message, _Answer):
             if message.token in self._inboxes:
                 self._inboxes[message.token].put_nowait((sender, message))
-        elif 0 <= message.first < leaderless.BUCKET_COUNT:
+        elif 0 <= message.first < leaderless.BUCKET_COUNT and (
+            message.is_refill or not self._state.owners.is_refilling
+        ):
             self._spawn(self._answer(sender, message)).add_done_callback(self._context.env.background.on_done)
 
     async def _answer(self, peer: NodeId, question: _Question) -> None:

@@ -55,6 +55,7 @@ _KEY_OVERHEAD_BYTES: Final = 300
 _NOT_YET: Final = ReplyError(
     "UNREACHABLE", "this node does not know yet which nodes hold the keyspace; nothing was done"
 )
+REFILLING: Final = ReplyError("UNREACHABLE", "this node is getting its copies back; nothing was done. Use another node")
 _STOPPED: Final = ReplyError("UNREACHABLE", "the node has stopped; nothing was done")
 
 
@@ -80,7 +81,9 @@ class LeaderlessReplica(KeyspacePart):
         self.jobs.now, self.jobs.on_ended = context.env.clock.now, self._record
         context.timings.declare(("write", "read"), name)
         self._agreement = Agreement(context, name, lambda: (self.topology, self.settled_version))
-        self._listing: KeyListing | None = None
+        # Whether this node lacks cells that it had acknowledged; see `refill.py`.
+        self.is_refilling = False
+        self.listing: KeyListing | None = None
         self._dirty: dict[Caller, None] = {}
         self._gathering = Gathering(turn_max=context.config.limits.gather_turn_max)
         self._unwritten = Unwritten()
@@ -141,11 +144,12 @@ class LeaderlessReplica(KeyspacePart):
         )
         self.host.ask_for_turn = context.turn.ask
         self.jobs.cells = self.machine.leaderless.cells
-        self._listing = KeyListing(
+        self.listing = KeyListing(
             context, self.group_id, self.machine.leaderless, self.rule, config.leaderless.read_level
         )
-        self.jobs.begin_listing = self._listing.begin
-        self.jobs.refusal = None
+        self.jobs.begin_listing = self.listing.begin
+        self.jobs.refusal = REFILLING if self.is_refilling else None
+        self.machine.leaderless.owners.is_refilling = self.is_refilling
         self.host.start()
         self._tick()
         self.context.env.background.every(self.context.env.clock, _TICK_INTERVAL, self._tick, f"tick of {self.name}")
@@ -156,8 +160,8 @@ class LeaderlessReplica(KeyspacePart):
         self.jobs.refusal = _STOPPED
         self.halt()
         self._agreement.stop()
-        if self._listing is not None:
-            self._listing.stop()
+        if self.listing is not None:
+            self.listing.stop()
         self.jobs.end_all()
         self.flush_callers()
 
@@ -175,8 +179,8 @@ class LeaderlessReplica(KeyspacePart):
     def _tick(self) -> None:
         if not self._is_stopped and not self.context.failed.done():
             self._call(Tick(self.context.clock.wall_ns(), self.context.clock.is_checked))
-            if self._listing is not None:
-                self._listing.look()
+            if self.listing is not None:
+                self.listing.look()
 
     def look(self) -> None:
         """Adopt the topology in the cluster's settings if it is newer; on the leader, write one if it is due."""
@@ -190,6 +194,14 @@ class LeaderlessReplica(KeyspacePart):
             # Peers send a topology that is more than one version ahead: this node missed a move.
             if agreed.topology.version == self.settled_version + 1 and agreed.topology != self.topology:
                 self._call(Reconfigure(agreed.topology))
+        elif (
+            self.machine is None
+            and self.is_refilling
+            and self.context.has_caught_up()
+            and self.context.cluster.voters()
+        ):
+            # A founder that has returned with `join = true`. The voters are still those of the first topology.
+            self._begin([], first_topology(self.keyspace, self.context.cluster.voters(), self.context.config.sites))
         self._agreement.follow_voters()
 
     # -- requests --------
@@ -233,8 +245,8 @@ class LeaderlessReplica(KeyspacePart):
 
     def on_frame(self, kind: Kind, sender: NodeId, payload: bytes) -> None:
         """Handle a frame of a scan."""
-        if kind is Kind.LISTING and self._listing is not None and not self._is_stopped:
-            self._listing.on_frame(sender, payload)
+        if kind is Kind.LISTING and self.listing is not None and not self._is_stopped:
+            self.listing.on_frame(sender, payload)
 
     def peer_lost(self, peer: NodeId) -> None:
         """Handle a lost link: the peer is unreachable, even if the failure detector has not noticed yet."""
@@ -275,7 +287,7 @@ class LeaderlessReplica(KeyspacePart):
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         for record in records:
             self._note(record, ordinal)
-        if self._listing is not None and (buckets := self._listing.buckets) is not None:
+        if self.listing is not None and (buckets := self.listing.buckets) is not None:
             for record in records:
                 if isinstance(record, Stored):
                     buckets.update(record.key)

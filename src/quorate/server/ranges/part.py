@@ -15,6 +15,7 @@ from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageErro
 from quorate.protocols.ordering import PeerBusy, PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
 from quorate.protocols.transactions import END, RESERVED, expired_keys
+from quorate.replication import last_admission
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.majorities import missing_majority
@@ -367,11 +368,19 @@ class RangesPart(KeyspacePart):
                 chosen = sorted(voters, key=self.exchange.is_up, reverse=True)[
                     : self._steward.replica_count(len(voters))
                 ]
+                text = b" ".join(b"%d" % node for node in sorted(chosen))
+                admission = last_admission(self.context.links.admissions)
                 with contextlib.suppress(OperationError):
-                    await cluster.run([b"SETNX", key, b" ".join(b"%d" % node for node in sorted(chosen))])
+                    await cluster.run([b"SETNX", key, b"%b/%d" % (text, admission) if admission else text])
             await asyncio.sleep(0.05)
-        founders = tuple(NodeId(int(word)) for word in agreed.split())
-        if self.context.env.node in founders and not self.copies.has_seen(FIRST_RANGE):
+        text, _, known = agreed.partition(b"/")
+        founders, me = tuple(NodeId(int(word)) for word in text.split()), self.context.env.node
+        # A node that was admitted later may have founded the range with its earlier directory.
+        if (
+            me in founders
+            and self.context.admission_of(me) <= int(known or 0)
+            and not self.copies.has_seen(FIRST_RANGE)
+        ):
             self.copies.found(founders)
             self._start_replica(FIRST_RANGE).host.wake()
 

@@ -47,7 +47,7 @@ from quorate.protocols.transactions import (
     Votes,
     split_group,
 )
-from quorate.replication import LogHolds
+from quorate.replication import LogHolds, last_admission
 from quorate.server.ranges.claims import Claims, WaitingWriters
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Changes, Follow, QueuedClaim, Respond, Result, Sleep
@@ -85,6 +85,8 @@ class RangeReplica:
         self.hot_key: bytes | None = None
         self.holds = LogHolds(shared.context.env.clock, self.raft, f"range {range_id} of {shared.name}")
         self.feed = Feed(shared, self)
+        # Called between two entries, if set.
+        self.on_applied: Callable[[], None] | None = None
         self._shared = shared
         self._clock = shared.exchange.clock
         self._send_snapshot = send_snapshot
@@ -241,7 +243,8 @@ class RangeReplica:
         time = self._clock.now()
         ceiling = max(self._clock.wall() + _LEAD_US, time + _LEAD_US_MIN)
         floor = self._shared.retention.floor(time)
-        self.host.call(Propose((BATCHES.encode((time, ceiling, floor, encoded)),), 0))  # a `Batch`
+        admission = last_admission(self._shared.context.links.admissions)
+        self.host.call(Propose((BATCHES.encode((time, ceiling, floor, encoded, admission)),), 0))  # a `Batch`
         if self.raft.log.last_index != index:  # refused, during a transfer of leadership
             self._redirect_all()
 
@@ -369,6 +372,8 @@ class RangeReplica:
             votes = self._shared.copies.apply(copy)
             self.applied_bytes += len(entry.payload)
             self._clock.observe(self.state.time)
+            if self.on_applied is not None:
+                self.on_applied()
             for (_epoch, change, respond), vote in zip(self._proposed.pop(entry.index, ()), votes, strict=False):
                 if isinstance(change, Prepare) and vote is not None:
                     self._on_vote(change.part, vote)

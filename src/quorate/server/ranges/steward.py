@@ -119,7 +119,7 @@ class Steward:
             plan(
                 [self._averaged(report) for report in shared.directory.reports],
                 [node for node in members if node not in self._lost],
-                [node for node in up if node not in full],
+                [node for node in up if node not in full and context.is_fit(node)],
                 self.replica_count(len(members)),
                 context.config.sites,
                 full=full,

@@ -78,7 +78,8 @@ class Transfers:
             return
         is_up = self._shared.exchange.is_up
         active_count = sum(is_up(peer) for _range_id, peer in self._sending)
-        if active_count >= SENDING_COUNT_MAX or self.is_splitting(replica) or not is_up(to):
+        is_too_old = replica.state.admission < self._shared.context.admission_of(to)
+        if is_too_old or active_count >= SENDING_COUNT_MAX or self.is_splitting(replica) or not is_up(to):
             replica.host.call(SnapshotSent(to, ok=False))
         else:
             self._sending[replica.id, to] = None
@@ -135,7 +136,7 @@ class Transfers:
             respond(DONE if piece.state is not None and range_id in copies.held else _REFUSED)
             return
         arrival = None if is_installing or self._shared.context.wal.is_full else self._arrival(sender, range_id, piece)
-        if arrival is None:
+        if arrival is None or self._predates_admission(piece):
             respond(_REFUSED)
             return
         arrival.heard_at = self._shared.now()
@@ -154,6 +155,11 @@ class Transfers:
             arrival.waiting = respond
             return
         respond(DONE)
+
+    def _predates_admission(self, piece: Piece) -> bool:
+        """Return whether a snapshot may lack entries that this node acknowledged with an earlier directory."""
+        context = self._shared.context
+        return piece.state is not None and STATES.decode(piece.state).admission < context.admission_of(context.env.node)
 
     def _arrival(self, sender: NodeId, range_id: int, piece: Piece) -> _Arrival | None:
         """Return the snapshot that a piece continues or begins; None if it does neither."""

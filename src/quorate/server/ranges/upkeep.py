@@ -73,7 +73,9 @@ class Upkeep:
             and replica.state.floor < replica.state.written_at < self._floor()
         ):
             replica.tick()  # so that the history of an idle range is collected
-        if replica.state.frozen_for:
+        if replica.state.admission < max(map(self._shared.context.admission_of, role.progress), default=0):
+            replica.tick()  # a node that has lost its disk takes only a snapshot with a later entry
+        elif replica.state.frozen_for:
             self._continue_merge()
         elif self._move is not None or replica.raft.configuration.learners:
             self._continue_move(role)

@@ -41,7 +41,9 @@ def _names(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
-_FOR_ALL: Final = _names("acl|whoami quorate.keyspaces quorate.level quorate.status quorate.trace quorate.unwatch")
+_FOR_ALL: Final = _names(
+    "acl|whoami quorate.keyspaces quorate.level quorate.probe quorate.status quorate.trace quorate.unwatch"
+)
 # Writes that reveal no value, with the classification of Redis.
 _BLIND: Final = _names(
     "append del expire expireat flushall flushdb hdel hmset hset hsetnx linsert lpush lpushx lrem lset ltrim mset "

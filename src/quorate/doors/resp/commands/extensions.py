@@ -146,6 +146,18 @@ def _status(connection: Connection, _args: list[bytes]) -> DoorReply:
     return msgspec.json.encode(connection.server.backend.info())
 
 
+@door_command(
+    "QUORATE.PROBE",
+    1,
+    "Takes as long as a read on this node, and fails if clients should use another node.",
+    "noscript",
+    barrier=True,
+    in_multi=InMulti.REFUSE,
+)
+def _probe(connection: Connection, _args: list[bytes]) -> DoorReply | NoReply:
+    return _admin(connection, b"PROBE", [])
+
+
 _declare_admin = partial(door_command, flags="admin noscript", in_multi=InMulti.REFUSE)
 
 
@@ -165,7 +177,10 @@ def _admin(connection: Connection, name: bytes, args: list[bytes]) -> DoorReply 
     return NO_REPLY
 
 
-_MEMBERS_USAGE = "QUORATE.MEMBERS [ADD id peer-address redis-address | EDGE id peer-address | REMOVE id [FORCE]]"
+_MEMBERS_USAGE = (
+    "QUORATE.MEMBERS [ADD id peer-address redis-address | SPARE id peer-address redis-address | EDGE id peer-address "
+    "| REMOVE id [FORCE] | REPLACE id [new-id peer-address redis-address] [FORCE]]"
+)
 
 
 @_declare_admin(
@@ -177,10 +192,12 @@ def _members(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     match [args[1].upper() if len(args) > 1 else b"", len(args)]:
         case [b"", 1]:
             return _admin(connection, b"MEMBERS", [])
-        case [b"ADD", 5] | [b"EDGE", 4] | [b"REMOVE", 3] if _number(args[2], 1) is not None:
+        case [b"ADD" | b"SPARE", 5] | [b"REPLACE", 3 | 6] | [b"EDGE", 4] | [b"REMOVE", 3] if (
+            _number(args[2], 1) is not None
+        ):
             return _admin(connection, args[1].upper(), args[2:])
-        case [b"REMOVE", 4] if _number(args[2], 1) is not None and args[3].upper() == b"FORCE":
-            return _admin(connection, b"REMOVE", [args[2], b"FORCE"])
+        case [b"REMOVE", 4] | [b"REPLACE", 4 | 7] if _number(args[2], 1) is not None and args[-1].upper() == b"FORCE":
+            return _admin(connection, args[1].upper(), [*args[2:-1], b"FORCE"])
         case _:
             return ReplyError("ERR", _MEMBERS_USAGE)
 

@@ -66,7 +66,7 @@ def _held_count(connection: Connection, index: int) -> int:
     A majority holds them, except in designs with views. The leader also knows about further nodes.
     """
     info = connection.server.backend.info()
-    majority = (len(info.peers) + 1) // 2 + 1
+    majority = (sum(not peer.is_learner for peer in info.peers) + (info.role != "learner")) // 2 + 1
     known = sum(peer.match_index >= index for peer in info.peers) if info.role == "leader" else 0
     return known if info.in_sync else max(majority - 1, known)
 

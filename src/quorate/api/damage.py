@@ -1,0 +1,102 @@
+"""Sets the files of a damaged node aside, so that it rejoins with an empty directory.
+
+They may be the best copy that is left. So they stay in place until the other members have decided that they can do
+without them (`server/healing/petition.py`).
+"""
+
+import contextlib
+import logging
+import shutil
+from pathlib import Path
+from typing import Final
+
+from quorate.kernel.errors import Corrupt, StorageError
+from quorate.runtime import Certificates, lock_any_directory, read_identity, real_env, replace_file, sync_directory
+from quorate.server import Config, Node, petition
+
+log = logging.getLogger("quorate.healing")
+
+_NOTE: Final = "found-damage"
+_ASIDE: Final = "damaged"
+_REPLICATED: Final = (
+    *("log", "state", "has-state", "founding", "groups", "routing.json", "first-release.json", "identity.json"),
+    "extent",  # last: without the log it counts as damage, so the next start completes an interrupted move
+)
+_FORMAT: Final = 4
+
+
+def has_damage_note(config: Config) -> bool:
+    """Return whether a node has stopped because of damage that its next start tries to repair."""
+    return (Path(config.data) / _NOTE).exists()
+
+
+class DamagedDirectory:
+    """The data directory of a node that is about to start.
+
+    Args:
+        has_grown: Whether its cluster has members that the configuration does not name.
+    """
+
+    def __init__(self, config: Config, certificates: Certificates | None, *, has_grown: bool) -> None:
+        self._config = config
+        self._certificates = certificates
+        self._directory = Path(config.data).absolute()
+        self._has_peers = has_grown or len(config.peers) > 1
+
+    @property
+    def why_not_new(self) -> str:
+        """Why the node must not found a cluster; empty if it has never set files aside."""
+        aside = self._directory / _ASIDE
+        return aside.exists() * f"this node has moved damaged files to {aside}, and waits for the other members"
+
+    def maybe_note(self, node: Node) -> None:
+        """Remember damage that has stopped a running node, because a start does not read all data."""
+        cause = None if node.failed.cancelled() else node.failed.result()
+        if isinstance(cause, Corrupt) and len(node.members.peers()) > 1 and self._can_heal():
+            with contextlib.suppress(StorageError):
+                replace_file(self._directory / _NOTE, str(cause).encode())
+
+    def take_note(self) -> str | None:
+        """Remove the note of the last run, and return it."""
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            text = (self._directory / _NOTE).read_text(encoding="utf-8", errors="replace")
+            (self._directory / _NOTE).unlink()
+            self._has_peers = True
+            return text
+        return None
+
+    def _can_heal(self) -> bool:
+        config, found = self._config, read_identity(self._directory)
+        is_own = found is None or (found["node"], found["cluster"]) == (config.node, config.cluster)
+        is_older = found is not None and found["format"] in range(_FORMAT) and "checksum" not in found
+        return config.design.name == "raft" and is_own and not is_older
+
+    async def maybe_set_aside(self, cause: str) -> bool:
+        """Ask the other members, and return whether they have agreed and the directory is now empty."""
+        if not self._has_peers or not self._can_heal():
+            return False
+        log.error("asking the other members to replace the data of this node: %s", cause)
+        tls = [self._certificates.context(port) if self._certificates else None for port in ("peer", "dial")]
+        with contextlib.closing(lock_any_directory(self._directory)):
+            is_granted = await petition(real_env(self._config.node_id, self._directory), self._config, *tls)
+            if is_granted:
+                self._set_aside()
+            else:
+                log.error("they have not agreed, so the files stay; `quorate status` of the leader says why")
+        return is_granted
+
+    def _set_aside(self) -> None:
+        aside = self._directory / _ASIDE
+        shutil.rmtree(aside, ignore_errors=True)
+        aside.mkdir()
+        for name in _REPLICATED:
+            with contextlib.suppress(FileNotFoundError):
+                (self._directory / name).rename(aside / name)
+            sync_directory(self._directory)
+        size_bytes = sum(path.stat().st_blocks * 512 for path in aside.rglob("*"))
+        if shutil.disk_usage(aside).free > 2 * size_bytes + 3 * self._config.storage.free_bytes_min:
+            log.warning("the damaged files are now in %s; delete them when the node is healthy", aside)
+            return
+        for name in ("log", "state"):
+            shutil.rmtree(aside / name, ignore_errors=True)
+        log.warning("the damaged files were deleted, because the disk has no space for two copies")

@@ -1,0 +1,128 @@
+"""One command or a spare replaces a lost machine, and no schedule of faults makes two clusters of that."""
+
+import asyncio
+
+import pytest
+
+from quorate.kernel.errors import Refused
+from quorate.protocols.raft import Raft
+from quorate.server import Site
+from tests.searches import search
+from tests.sim.healing.bed import running
+
+pytestmark = pytest.mark.slow
+
+
+def holders(bed):
+    node = bed.node()
+    found = {one.configuration.voters for one in node.replicas.values()}
+    return found | {one.voters for one in node.keyspaces["shop"].ranges()} | {node.keyspaces["carts"].topology.nodes()}
+
+
+def test_two_spares_take_the_places_of_two_lost_leaders_in_turn():
+    with running(3, 2) as bed:
+        for node in (4, 5):
+            bed.members("SPARE", *bed.addresses(node))
+        bed.write(1)
+        assert bed.ask(bed.leader() % 3 + 1, "WAIT", "0", "1") == 1
+        for spare_count in (1, 0):
+            bed.host_of(lost := bed.leader()).crash()
+            bed.wait(3.5)
+            assert lost in bed.node().first.configuration.voters
+            bed.until(bed.is_healed)
+            parts = bed.parts()
+            assert sorted(parts.values()) == ["spare"] * spare_count + ["voter"] * 3
+            assert holders(bed) == {tuple(node for node in parts if parts[node] == "voter")}
+        bed.check(5)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_one_command_replaces_the_leader(is_running):
+    with running(3, 1) as bed:
+        bed.write(old := bed.leader())
+        if not is_running:
+            bed.host_of(old).crash()
+        for words, reason in (([9], "node 9 is not a voter"), ([old], "has no spare")):
+            with pytest.raises(Refused, match=reason):
+                bed.members("REPLACE", *words)
+        assert bed.members("REPLACE", old, *bed.addresses(4))[0] == 4
+        bed.until(bed.is_healed)
+        assert holders(bed) == {tuple(sorted({1, 2, 3, 4} - {old}))}
+        bed.check(4)
+
+
+@pytest.mark.parametrize("case", ["no majority", "others reach it", "spare is down", "spare is elsewhere"])
+def test_a_spare_stays_a_spare(case):
+    with running(3, 1) as bed:
+        bed.members("SPARE", *bed.addresses(4))
+        one, other = (host for host in bed.hosts[:3] if host.node != bed.leader())
+        if case == "others reach it":
+            bed.world.partitions.cut_both(one, bed.host_of(bed.leader()))
+        elif case == "spare is elsewhere":
+            bed.changes[bed.leader()] = {"nodes": {4: Site(datacenter="far")}}
+            bed.node().context.config = bed.config(bed.leader())
+            one.crash()
+        else:
+            one.crash()
+            (other if case == "no majority" else bed.host_of(4)).crash()
+        bed.wait(9)
+        assert {server.node.first.configuration.voters for server in bed.live().values()} == {(1, 2, 3)}
+        if case != "no majority":
+            bed.until(lambda: f"cannot replace node {one.node} yet" in bed.problems(), 2)
+
+
+def heal_under_partitions(seed):
+    voter_count = (3, 3, 5)[seed % 3]
+    with running(voter_count, 2, seed=seed, replace_ms=1_500, scrub_s=2) as bed:
+        dice, world, old_files = bed.world.choices.random("healing"), bed.world, {}
+        for host in bed.hosts[voter_count:]:
+            bed.members("SPARE", *bed.addresses(host.node))
+
+        async def write(span_s):
+            writes = []
+            for _ in range(int(span_s * 6)):
+                writes.append(asyncio.create_task(bed.maybe_write(dice.choice(bed.hosts).node)))
+                await asyncio.sleep(1 / 6)
+
+        for _ in range(12):
+            host, hosts = dice.choice(bed.hosts), dice.sample(bed.hosts, len(bed.hosts))
+            if bed.is_healed() and dice.random() < 0.6:  # a second lost disk may be one too many
+                files = bed.wipe(host.node)
+                if host.node in old_files and dice.random() < 0.5:
+                    bed.put_back(host.node, old_files[host.node])
+                old_files[host.node] = files
+                bed.wait(dice.random() * 1.5)
+            world.partitions.heal()
+            match dice.randrange(5):
+                case 0 | 1:
+                    world.partitions.split([hosts[: (cut := dice.randint(1, 3))], hosts[cut:]])
+                case 2:
+                    world.partitions.isolate(hosts[0], hosts[2:])
+                case 3:
+                    hosts[0].power_cut()
+                    hosts[0].restart()
+            world.run(write(dice.uniform(0.5, 6)))
+            assert not bed.forks, "two clusters"
+        world.partitions.heal()
+        bed.wait(5)
+        bed.until(bed.is_healed, 100)
+        voters = bed.node().first.configuration.voters
+        assert len(voters) == voter_count
+        bed.check(voters[-1])
+
+
+@pytest.mark.parametrize("seed", search(range(90), quick_count=1))
+def test_spares_and_returning_nodes_under_partitions_leave_one_cluster(seed, caplog):
+    heal_under_partitions(seed)
+    assert "differ" not in caplog.text
+
+
+@pytest.mark.soak
+def test_a_leader_that_counts_its_spares_is_caught(monkeypatch):
+    def count_spares(self, role):
+        matches = sorted(self._matches(role).values(), reverse=True)
+        return matches[len(self.configuration.voters) // 2]
+
+    monkeypatch.setattr(Raft, "_replicated_index", count_spares)
+    with pytest.raises(AssertionError, match=r"two clusters|lost write|committed"):
+        list(map(heal_under_partitions, range(20)))
