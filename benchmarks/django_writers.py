@@ -77,7 +77,7 @@ class DjangoBank:
     def accounts(self, pause_s: float) -> None:
         """Read a row, and then change it."""
         with transaction.atomic(self._alias):
-            account = self._accounts.select_for_update().get(id=random.randint(1, self._row_count))
+            account = self._accounts.select_for_update().get(id=1 + random.randrange(self._row_count))
             time.sleep(pause_s)
             account.balance += _AMOUNT
             account.save()
