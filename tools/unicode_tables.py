@@ -1,7 +1,7 @@
 """Write the tables of case, classes and dictionary order, from ICU 72 (Unicode 15; Debian's package libicu72).
 
 Indexes depend on these tables, so they are a part of SQL format 2. This script shows where they come from. Do not
-change it to a newer ICU: tests/unit/sqlcore/test_values.py pins the result.
+change it to a newer ICU: tests/unit/test_sql_values.py pins the result.
 """
 
 import ctypes

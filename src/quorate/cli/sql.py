@@ -17,93 +17,111 @@ from quorate.kernel import BYTE_ORDER_MARK, decode_lines
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
+    from quorate.cli.sql_databases import Opener
     from quorate.sql import Connection, Script, Shell
 
 _ARGUMENT = "the argument"
 _Show = Callable[[Any], None]
+_Name = Annotated[
+    str, typer.Argument(metavar="NAME", help="A database, its URL, or a keyspace in ranges with its tables.")
+]
+_Notation = Annotated[
+    Literal["csv", "exact-csv", "jsonl", "spreadsheet"],
+    typer.Option("--format", help="exact-csv and jsonl tell NULL from empty text; spreadsheet has no formulas."),
+]
+_Batch = Annotated[
+    int, typer.Option(help="For large dumps: ignore BEGIN and COMMIT, and commit every N statements.", min=0)
+]
+_Place = Annotated[
+    str | None, typer.Option("--keyspace", help="The keyspace that holds the database: one in ranges, or default.")
+]
+_Upgrade = Annotated[
+    bool, typer.Option("--upgrade", help="Give the database SQL format 2, which earlier clients cannot open.")
+]
+_Activity = Annotated[
+    bool, typer.Option("--activity", help="Show open transactions, waits, slow statements and sizes.")
+]
+_Dialect = Annotated[
+    Literal["sqlite", "postgresql"] | None, typer.Option(help="Default: postgresql for a database of SQL format 2.")
+]
 
 
 @for_clients
 def sql(
     access: Access,
-    keyspace: Annotated[
-        str, typer.Argument(metavar="NAME", help="A database, its URL, or a keyspace in ranges with its tables.")
-    ] = "",
+    keyspace: _Name = "",
     script: Annotated[str | None, typer.Argument(help="Statements. Default: read them from standard input.")] = None,
-    notation: Annotated[
-        Literal["csv", "exact-csv", "jsonl", "spreadsheet"],
-        typer.Option("--format", help="exact-csv and jsonl tell NULL from empty text; spreadsheet has no formulas."),
-    ] = "csv",
-    batch: Annotated[
-        int, typer.Option(help="For large dumps: ignore BEGIN and COMMIT, and commit every N statements.", min=0)
-    ] = 0,
-    place: Annotated[
-        str | None, typer.Option("--keyspace", help="The keyspace that holds the database: one in ranges, or default.")
-    ] = None,
-    source: Annotated[Path | None, typer.Option("--import", help="Copy this SQLite file into the database.")] = None,
-    target: Annotated[Path | None, typer.Option("--export", help="Copy the database into this SQLite file.")] = None,
+    notation: _Notation = "csv",
+    dialect: _Dialect = None,
+    batch: _Batch = 0,
+    place: _Place = None,
+    source: Annotated[str | None, typer.Option("--import", help="Copy from an SQLite file or postgresql://…")] = None,
+    target: Annotated[str | None, typer.Option("--export", help="Copy into an SQLite file or postgresql://…")] = None,
+    partial: Annotated[bool, typer.Option("--partial", help="With PostgreSQL: omit what cannot be copied.")] = False,
+    mirror: Annotated[Path | None, typer.Option(help="Keep this SQLite file current, for reports.")] = None,
+    once: Annotated[bool, typer.Option("--once", help="Update the mirror once, and exit.")] = False,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the tables or the file that exist.")] = False,
-    upgrade: Annotated[
-        bool, typer.Option("--upgrade", help="Give the database SQL format 2, which earlier clients cannot open.")
-    ] = False,
-    activity: Annotated[
-        bool, typer.Option("--activity", help="Show open transactions, waits, slow statements and sizes.")
-    ] = False,
+    upgrade: _Upgrade = False,
+    activity: _Activity = False,
     ended: Annotated[str | None, typer.Option("--end", metavar="ID", help="Roll back this open transaction.")] = None,
     encrypt: Encrypt = False,
     backup_key: BackupKey = "",
 ) -> None:
-    """Run SQL and print CSV, or import or export an SQLite file. A script stops at its first error."""
+    """Run SQL and print CSV, or import, export or mirror a database. A script stops at its first error."""
     from quorate.api import connect_sync
     from quorate.cli.sql_activity import show_or_end
-    from quorate.cli.sql_databases import (
-        copy_file,
-        is_in_ranges,
-        opened,
-        refuse_file_as_input,
-        upgrade_database,
-        warn_if_new,
-    )
-    from quorate.sql import DatabaseScript, Script, Shell, connect
+    from quorate.cli.sql_copies import copy_postgresql, is_postgresql, keep_mirror
+    from quorate.cli.sql_databases import copy_file, is_in_ranges, opener, upgrade_database
+    from quorate.sql import Script, connect
 
-    copies = [one for one in (source, target) if one is not None]
+    copies = [str(one) for one in (source, target, mirror) if one is not None]
+    is_server, imports = is_postgresql(source or target or ""), source is not None
     if len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1:
-        raise UsageError("give only one of these: statements, --import, --export, --upgrade, --activity, --end")
-    if encrypt and target is None:
-        raise UsageError("--encrypt needs --export")
-    if replace and not copies:
-        raise UsageError("--replace needs --import or --export")
-    if not keyspace and not activity:
-        raise UsageError("give the NAME of a database; `quorate sql --activity` lists them")
+        raise UsageError(
+            "give only one of these: statements, --import, --export, --mirror, --upgrade, --activity, --end"
+        )
+    for is_wrong, text in (
+        (encrypt and (target is None or is_server), "--encrypt needs --export to a file"),
+        (replace and not copies, "--replace needs --import or --export, or --mirror"),
+        (partial and not is_server, "--partial needs --import or --export with a URL of PostgreSQL"),
+        (once and mirror is None, "--once needs --mirror"),
+        (not keyspace and not activity, "give the NAME of a database; `quorate sql --activity` lists them"),
+    ):
+        if is_wrong:
+            raise UsageError(text)
     if activity or ended is not None:
         asyncio.run(show_or_end(access, keyspace, place, ended, is_json=notation == "jsonl"))
         return
-    show = _printer(notation)
     with ExitStack() as stack:
         db = None if "://" in keyspace else stack.enter_context(connect_sync(f"quorate://{access.at}", **access.login))
         if db is not None and place is None and is_in_ranges(db, keyspace):
-            if copies:
-                raise UsageError(
-                    f"{keyspace} is a keyspace in ranges, but files need a database: NAME --keyspace {keyspace}"
-                )
-            if upgrade:
+            if copies or upgrade or dialect:
                 raise UsageError(f"{keyspace} is a keyspace in ranges; name its database: NAME --keyspace {keyspace}")
             tables = connect(db.ranges(keyspace), autocommit=True)
-            _run(tables, keyspace, script, show, lambda name: Script(tables, name, batch))
+            _run(tables, keyspace, script, _printer(notation), lambda name: Script(tables, name, batch))
             return
-        database = stack.enter_context(opened(db, keyspace, place, access, is_typed=upgrade))
+        open_ = stack.enter_context(opener(db, keyspace, place, access))
         if upgrade:
-            upgrade_database(database)
+            upgrade_database(open_(dialect="postgresql"))
+        elif mirror is not None:
+            keep_mirror(open_, mirror, replace=replace, is_once=once)
+        elif is_server:
+            copy_postgresql(open_, copies[0], imports=imports, replace=replace, is_partial=partial)
         elif copies:
-            copy_file(
-                database, copies[0], imports=source is not None, replace=replace, key=backup_key, encrypts=encrypt
-            )
+            copy_file(open_, Path(copies[0]), imports=imports, replace=replace, key=backup_key, encrypts=encrypt)
         else:
-            if script is None:
-                refuse_file_as_input()
-            warn_if_new(database)
-            shell = Shell(database, show)
-            _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))
+            _run_on_database(open_, dialect, script, _printer(notation), batch)
+
+
+def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, show: _Show, batch: int) -> None:
+    from quorate.cli.sql_databases import in_dialect, refuse_file_as_input, warn_if_new
+    from quorate.sql import DatabaseScript, Shell
+
+    if script is None:
+        refuse_file_as_input()
+    warn_if_new(database := in_dialect(open_, dialect))
+    shell = Shell(database, show)
+    _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))
 
 
 def _run(

@@ -3,10 +3,10 @@
 import io
 import sqlite3
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 import typer
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
@@ -17,6 +17,10 @@ from quorate.cli.backup_options import export_keys
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
+from quorate.sqlcore import TYPED_MARK
+
+Opener: TypeAlias = Callable[..., sql.Database]
+"""Opens a connection, which ends with the command. Its keywords replace those of the URL."""
 
 
 def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
@@ -29,11 +33,9 @@ def is_in_ranges(db: api.SyncDatabase, name: str) -> bool:
 
 
 @contextmanager
-def opened(
-    db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access, *, is_typed: bool = False
-) -> Iterator[sql.Database]:
-    """Open a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
-    options: dict[str, Any] = {"isolation_level": None, "dialect": "postgresql" if is_typed else "sqlite"}
+def opener(db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access) -> Iterator[Opener]:
+    """Find a database by its name, or without a client by its URL. Errors of SQLite become those of the command."""
+    options: dict[str, Any] = {"isolation_level": None}
     with ExitStack() as stack:
         if db is None:
             options |= api.connection_options(name)
@@ -45,9 +47,31 @@ def opened(
             name, keyspace = location.name, keyspace or location.keyspace
         source = db.ranges(keyspace) if keyspace and keyspace != "default" else db
         try:
-            yield stack.enter_context(closing(sql.open(source, name, **options)))
+            yield lambda **own: stack.enter_context(closing(sql.open(source, name, **options | own)))
         except sqlite3.Error as cause:
             raise sql.reported(cause) from cause
+
+
+@contextmanager
+def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access: Access) -> Iterator[sql.Database]:
+    """Like `opener`, for one connection."""
+    with opener(db, name, keyspace, access) as open_:
+        yield open_()
+
+
+def in_dialect(open_: Opener, dialect: str | None) -> sql.Database:
+    """Open a connection for statements. By default they mean what they mean for the application of the database."""
+    if dialect is None and (database := open_()).execute("PRAGMA application_id").fetchall() != [(TYPED_MARK,)]:
+        return database
+    return open_(dialect=dialect or "postgresql")
+
+
+def for_copy(open_: Opener, *, must_exist: bool) -> sql.Database:
+    """Open a connection without an isolation level, and without the limits that a URL sets for an application."""
+    database = open_(dialect="sqlite", isolation=None, isolation_level=None, statement_timeout=None, idle_timeout=None)
+    if must_exist and not size_bytes(database):
+        raise UsageError(f"there is no database {database.name!r}; nothing was written")
+    return database
 
 
 def refuse_file_as_input() -> None:
@@ -84,10 +108,9 @@ def upgrade_database(database: sql.Database) -> None:
         )
 
 
-def copy_file(database: sql.Database, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
+def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
     """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
-    if not imports and not size_bytes(database):
-        raise UsageError(f"there is no database {database.name!r}; nothing was written")
+    database = for_copy(open_, must_exist=not imports)
     console, total, shown_tenths = Console(stderr=True), 0, 0
     columns = TextColumn("{task.description}", markup=False), BarColumn(), DownloadColumn(), TimeRemainingColumn()
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:

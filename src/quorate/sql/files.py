@@ -14,6 +14,7 @@ import apsw
 from quorate.kernel import describe_binary
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
+from quorate.sqlcore import TYPED_MARK
 
 Progress = Callable[[int, int], object]
 """Gets the number of bytes that are copied, and their total."""
@@ -44,6 +45,10 @@ def import_file(
         with _reading(path):
             source = _opened(stack, path)
             _check_pages(source, path)
+            if source.table_exists("main", "_quorate_pages"):
+                raise UsageError(f"{path} is a mirror, which lacks the constraints of its database; import an export")
+            if source.table_exists("main", "_quorate_schema"):
+                source = _restored(stack, source, path)
         copy_database(dbapi.Connection(source), sql, progress)
 
 
@@ -52,24 +57,52 @@ def export_file(
 ) -> None:
     """Write one snapshot of the database to an SQLite file, which appears only when it is complete.
 
+    A database of SQL format 2 gets a schema that any SQLite can read. `import_file` restores the original one.
+
     Raises:
         UsageError: the file exists and `replace` is not set, or it cannot be written.
     """
     path = Path(path)
     _check_no_transaction(sql)
-    _check_target(path, replace=replace)
+    check_target(path, replace=replace)
     target = path.resolve()
     try:
         with tempfile.TemporaryDirectory(prefix=f".{target.name[:100]}.", dir=target.parent) as directory:
             partial = Path(directory, "partial")
             with closing(dbapi.Connection(apsw.Connection(str(partial)))) as copy:
-                copy_database(sql, copy, progress)
-            _check_target(path, replace=replace)
+                _write(sql, copy, progress)
+            check_target(path, replace=replace)
             if target.exists():
                 partial.chmod(target.stat().st_mode)
             partial.replace(target)
     except OSError as cause:
         raise UsageError(f"{path} cannot be written: {cause.strerror}") from cause
+
+
+def _write(sql: dbapi.Connection, copy: dbapi.Connection, progress: Progress | None) -> None:
+    with snapshot(sql), sql._using() as engine:
+        is_typed = engine.pragma("application_id") == TYPED_MARK
+    if not is_typed:
+        copy_database(sql, copy, progress)
+        return
+    from quorate.sql.plain.exports import write_plain
+
+    with snapshot(sql):
+        sql._before_reading_pages()
+        with sql._using() as engine:
+            write_plain(engine, copy.engine, progress or (lambda *_: None))
+
+
+def _restored(stack: ExitStack, plain: apsw.Connection, path: Path) -> apsw.Connection:
+    """Return a temporary database with the original schema of an exported file."""
+    from quorate.sql.plain.exports import restore_typed
+
+    typed = stack.enter_context(closing(apsw.Connection("")))
+    try:
+        restore_typed(plain, typed)
+    except sqlite3.Error as cause:
+        raise UsageError(f"{path} cannot be imported: {cause}. Nothing was changed") from cause
+    return typed
 
 
 def is_empty(sql: dbapi.Connection) -> bool:
@@ -87,7 +120,8 @@ def _check_no_transaction(sql: dbapi.Connection) -> None:
         raise UsageError("the connection has an open transaction; commit it or roll it back first")
 
 
-def _check_target(path: Path, *, replace: bool) -> None:
+def check_target(path: Path, *, replace: bool) -> None:
+    """Raise UsageError unless a new SQLite file can take a name."""
     if path.exists() and not path.is_file():
         raise UsageError(f"{path} is not a regular file; give the name of a file")
     if path.exists() and not replace:
@@ -204,7 +238,7 @@ def _first_problem(source: apsw.Connection, missing: set[str]) -> str:
 
 
 @contextmanager
-def _snapshot(sql: dbapi.Connection) -> Iterator[None]:
+def snapshot(sql: dbapi.Connection) -> Iterator[None]:
     """Hold one snapshot. Without it, each commit of another client would start the copy again."""
     sql.execute("BEGIN")
     try:
@@ -224,6 +258,6 @@ def copy_database(source: dbapi.Connection, target: dbapi.Connection, progress: 
         if progress is not None:
             progress((page_count - remaining_count) * page_bytes, page_count * page_bytes)
 
-    with _snapshot(source):
+    with snapshot(source):
         page_bytes = source.engine.pragma("page_size")
         source.backup(target, pages=_STEP_PAGE_COUNT, progress=report)

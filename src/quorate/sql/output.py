@@ -5,6 +5,7 @@ import io
 import json
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
@@ -18,7 +19,7 @@ def _csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
     # Before Python 3.13, the writer quotes a line end only if its terminator contains that character.
     writer = csv.writer(line, lineterminator="\r\n")
     for row in chain([names], rows):
-        writer.writerow(row)
+        writer.writerow([_scalar(value) for value in row])
         yield line.getvalue().removesuffix("\r\n") + "\n"
         line.seek(0)
         line.truncate()
@@ -42,10 +43,18 @@ def _cell(value: Any) -> str:
     return "" if value is None else _field(value)
 
 
-def _field(value: str | bytes | float) -> str:
-    if isinstance(value, str):
-        return '"' + value.replace('"', '""') + '"'
-    return f"X'{value.hex().upper()}'" if isinstance(value, bytes) else repr(value)
+def _scalar(value: Any) -> Any:
+    """Return text for the objects of a typed connection that `str` does not print well."""
+    if isinstance(value, Decimal):
+        return f"{value:f}"
+    return _json(value) if isinstance(value, list | bool) else value
+
+
+def _field(value: Any) -> str:
+    if isinstance(value, bytes):
+        return f"X'{value.hex().upper()}'"
+    text = str(_scalar(value))
+    return text if isinstance(value, int | float | Decimal) else '"' + text.replace('"', '""') + '"'
 
 
 def _json_lines(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
@@ -63,7 +72,11 @@ def _json_lines(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
 def _json(value: Any) -> str:
     if isinstance(value, float) and math.isinf(value):  # JSON has no infinity; readers round this number to it
         return "9e999" if value > 0 else "-9e999"
-    return json.dumps({"hex": value.hex()} if isinstance(value, bytes) else value, ensure_ascii=False)
+    if isinstance(value, Decimal):
+        return f"{value:f}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_json, value))}]"
+    return json.dumps({"hex": value.hex()} if isinstance(value, bytes) else value, ensure_ascii=False, default=str)
 
 
 OUTPUT_FORMATS: Final[dict[str, Callable[[Sequence[str], Iterable[Row]], Iterator[str]]]] = {

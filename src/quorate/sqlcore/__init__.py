@@ -28,6 +28,7 @@ from quorate.sqlcore.layout import (
     encode,
     format_of,
     page_name,
+    tag_at,
 )
 from quorate.sqlcore.listing import database_sizes
 from quorate.sqlcore.operations import (
@@ -141,6 +142,7 @@ __all__ = [
     "removed_parents",
     "replay",
     "sql_activity_of",
+    "tag_at",
     "temporary_failure",
     "versions",
     "with_code",

@@ -165,3 +165,44 @@ def test_an_upgrade_reports_what_it_has_changed_and_left(shell):
     assert first.stdout == second.stdout.replace("none", "t") == "app has SQL format 2; upgraded tables: t\n"
     assert "t.span" in first.stderr
     assert shell("SELECT name FROM t ORDER BY 1").stdout.split() == ["name", "a", "B"]
+
+
+TYPED = "CREATE TABLE t (a numeric(20, 8), b bool, c date[]); INSERT INTO t VALUES (0, true, '{2024-01-02}')"
+
+
+def test_a_typed_database_has_its_dialect_in_every_format(shell):
+    assert shell(TYPED, "--dialect", "postgresql").exit_code == 0
+    assert shell("SELECT (a + 10) / 4 AS n FROM t").stdout == "n\n2.5000000000000000\n"
+    assert shell("SELECT b FROM t", "--dialect", "sqlite").stdout == "b\n1\n"
+    for notation in ("csv", "exact-csv", "spreadsheet"):
+        assert shell("SELECT * FROM t", "--format", notation).stdout.split()[1] == '0.00000000,true,"[""2024-01-02""]"'
+    assert shell("SELECT * FROM t", "--format", "jsonl").stdout == '{"a": 0.00000000, "b": true, "c": ["2024-01-02"]}\n'
+
+
+@pytest.mark.parametrize(
+    ("edit", "message"),
+    [
+        ("UPDATE t SET a = 1", "edit both"),
+        ("ALTER TABLE t ADD d", "columns of t were changed"),
+        ("CREATE TABLE u (a)", "u was added"),
+        ("UPDATE _quorate_schema SET definition = 'VACUUM'", "is damaged"),
+        ("UPDATE t SET b = 'yes'", "quorate_fits bool"),
+    ],
+)
+def test_an_edit_of_an_exported_typed_database_is_not_lost_silently(shell, tmp_path, edit, message):
+    shell(TYPED, "--dialect", "postgresql")
+    shell("--export", path := tmp_path / "copy.db")
+    with closing(sqlite3.connect(path)) as file:
+        file.executescript(edit)
+    assert message in str(shell("--import", path, "--replace").exception)
+
+
+def test_a_mirror_overwrites_only_a_mirror(shell, tmp_path):
+    before = content(path := make_file(tmp_path / "own.db"))
+    assert "there is no database" in str(shell("--mirror", path, "--replace").exception)
+    shell(TYPED + "; CREATE VIEW v AS SELECT a / 3 FROM t", "--dialect", "postgresql")
+    assert "exists; give --replace" in str(shell("--mirror", path).exception)
+    assert content(path) == before
+    assert "the view v is left out" in shell("--mirror", path, "--once", "--replace").stderr
+    assert shell("--mirror", path, "--once").stdout == f"{path} is current\n"
+    assert "is a mirror" in str(shell("--import", path, "--replace").exception)

@@ -81,6 +81,8 @@ def type_check(column: ColumnDefinition) -> str:
         condition = _decimal_check(name, modifiers, is_real=column.stored.declared == "real")
     elif kind in ("text", "bpchar") and modifiers:
         condition = f"length({name}) <= {modifiers[0]}"
+    elif kind in ("float4[]", "float8[]"):  # JSON5 has Infinity
+        condition = f"json_valid({name}, 2)"
     elif kind.startswith("json") or column.type.is_array:
         condition = f"json_valid({name})"
     elif kind.startswith("time"):

@@ -1,0 +1,1 @@
+"""Copies whole databases from PostgreSQL and to it. Only this package needs psycopg."""

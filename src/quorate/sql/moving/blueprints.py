@@ -1,0 +1,212 @@
+"""A schema on its way from one system to the other. Both take the same definitions, so trying them shows what fails."""
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+from quorate.kernel.errors import UsageError
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.sequences import SequenceRow
+from quorate.sql.typed.syntax import literal
+from quorate.sqlcore import quoted
+
+PROGRESS_TABLE: Final = "quorate_import"
+# Migrations write these tables themselves, so their rows are not a sign that a database is in use.
+_OF_MIGRATIONS: Final = (
+    "django_migrations",
+    "django_content_type",
+    "auth_permission",
+    "django_site",
+    "alembic_version",
+)
+
+
+class MoveReport(Protocol):
+    """Where a copy reports to."""
+
+    def note(self, text: str) -> None:
+        """Show a line."""
+
+    def progress(self, what: str, done_count: int, estimated_count: int) -> None:
+        """Show how many rows of a table are done."""
+
+
+class Definition(NamedTuple):
+    """A statement, which is not needed if the target already has its owner."""
+
+    owner: str
+    what: str
+    text: str
+
+
+@dataclass
+class Blueprint:
+    """One schema. The tables have only their columns and their primary key."""
+
+    tables: dict[str, TableDefinition] = field(default_factory=dict)
+    before_tables: list[Definition] = field(default_factory=list)
+    after_tables: list[Definition] = field(default_factory=list)
+    sequences: dict[str, SequenceRow] = field(default_factory=dict)
+    # A table and a column → the sequence that gives its values.
+    counters: dict[tuple[str, str], SequenceRow] = field(default_factory=dict)
+    # What has no definition that the other system could try.
+    losses: list[str] = field(default_factory=list)
+
+    @property
+    def names(self) -> set[str]:
+        """All that it defines."""
+        return {*self.tables, *(one.owner for one in (*self.before_tables, *self.after_tables))}
+
+    def add_named(self, kind: str, name: str, rest: str = "") -> None:
+        """Add an extension, a type, a collation, a sequence or a view."""
+        definitions = self.after_tables if kind == "view" else self.before_tables
+        definitions.append(Definition(name, f"{kind} {name}", f"CREATE {kind.upper()} {quoted(name)} {rest}"))
+
+    def add_enum(self, name: str, labels: Iterable[str]) -> None:
+        """Add an enum type."""
+        self.add_named("type", name, f"AS ENUM ({', '.join(map(literal, labels))})")
+
+    def add_sequence(self, row: SequenceRow) -> None:
+        """Add a sequence that is not a part of a column."""
+        self.sequences[row.name] = row
+        self.add_named("sequence", row.name, f"AS {row.type} {sequence_options(row)}")
+
+    def add_constraint(self, table: str, name: str, text: str) -> None:
+        """Add a constraint other than the primary key."""
+        statement = f"ALTER TABLE {quoted(table)} ADD CONSTRAINT {quoted(name)} {text}"
+        self.after_tables.append(Definition(table, f"constraint {name} of {table}", statement))
+
+    def add_table(self, table: TableDefinition) -> None:
+        """Add a table with its comments."""
+        self.tables[table.name] = table
+        comments = {f"COLUMN {quoted(table.name)}.{quoted(one.name)}": one.comment for one in table.columns}
+        for what, text in {f"TABLE {quoted(table.name)}": table.comment, **comments}.items():
+            if text:
+                self.after_tables.append(
+                    Definition(table.name, f"comment on {what}", f"COMMENT ON {what} IS {literal(text)}")
+                )
+
+    def positions_in(self, target: "Blueprint") -> Iterator[tuple[tuple[str, str] | None, SequenceRow]]:
+        """Yield the sequences of the target with the positions that they have here, each after its column if any."""
+        for name in sorted(self.sequences.keys() & target.sequences.keys()):
+            yield None, self.sequences[name]
+        for column in sorted(self.counters.keys() & target.counters.keys()):
+            yield column, self.counters[column]._replace(name=target.counters[column].name)
+
+
+def sequence_options(row: SequenceRow) -> str:
+    """Return the options of CREATE SEQUENCE, without the type."""
+    bounds = f"MINVALUE {row.lowest} MAXVALUE {row.highest}"
+    return f"START WITH {row.start} INCREMENT BY {row.increment} {bounds}" + " CYCLE" * row.cycles
+
+
+def _clauses(column: ColumnDefinition) -> dict[str, str]:
+    options = column.identity_options and f"({column.identity_options})"
+    clauses = {
+        "collation": column.collation and f"COLLATE {quoted(column.collation)}",
+        "default": column.default and f"DEFAULT ({column.default})",
+        "expression": column.generated and f"GENERATED ALWAYS AS ({column.generated}) STORED",
+        "identity": f"GENERATED {column.identity} AS IDENTITY {options}" * (column.identity not in {"", "serial"}),
+    }
+    return {f"{what} of column {column.name}": text for what, text in clauses.items() if text}
+
+
+def _table_text(table: TableDefinition, left_out: Container[str] = ()) -> str:
+    items = []
+    for column in table.columns:
+        kind = quoted(column.enum) + "[]" * column.type.is_array if column.enum else str(column.type)
+        kind = kind.replace("text", "varchar") if column.is_varchar else kind
+        words = [quoted(column.name), kind.replace("int", "serial") if column.identity == "serial" else kind]
+        words += [text for what, text in _clauses(column).items() if what not in left_out]
+        items.append(" ".join(words) + " NOT NULL" * (not column.is_nullable))
+    items += [f"CONSTRAINT {quoted(one.name)} {one.source}" for one in table.constraints if one.kind not in left_out]
+    return f"CREATE TABLE {quoted(table.name)} ({', '.join(items)})"
+
+
+class SchemaBuilder:
+    """Creates what the target lacks, in its open transaction, and collects what stands in the way of a copy."""
+
+    def __init__(self, source: Blueprint, target: Blueprint, attempt: Callable[[str], str]) -> None:
+        """`attempt` runs a statement. If that fails, it has no effect, and the result is the reason."""
+        self._source, self._existing, self._attempt = source, target.names, attempt
+        self.losses = list(source.losses)
+        # The user has to remove these.
+        self.obstacles: list[str] = []
+
+    def create_tables(self) -> None:
+        """Create the tables and what they need."""
+        self.define(self._source.before_tables)
+        for table in self._source.tables.values():
+            if table.name not in self._existing and self._attempt(_table_text(table)):
+                self._create_in_part(table)
+
+    def _create_in_part(self, table: TableDefinition) -> None:
+        parts = [*(one.kind for one in table.constraints), *(what for one in table.columns for what in _clauses(one))]
+        left_out = set(parts)
+        for part in ["", *parts]:
+            if not (reason := self._attempt(_table_text(table, left_out - {part}))):
+                left_out.discard(part)
+                self._attempt(f"DROP TABLE {quoted(table.name)}")
+            elif part:
+                self.losses.append(f"{part} of {table.name}: {reason}")
+            else:
+                self.losses.append(f"table {table.name}: {reason}")
+                self._existing.add(table.name)
+                return
+        self._attempt(_table_text(table, left_out))
+
+    def define(self, definitions: list[Definition]) -> list[str]:
+        """Return the statements that have run. One may need a later one, so those that fail get further rounds."""
+        waiting, done = [one for one in definitions if one.owner not in self._existing], list[str]()
+        while True:
+            failed = {one: reason for one in waiting if (reason := self._attempt(one.text))}
+            done += [one.text for one in waiting if one not in failed]
+            if len(failed) == len(waiting):
+                self.losses += [f"{one.what}: {reason}" for one, reason in failed.items()]
+                return done
+            waiting = list(failed)
+
+    def shared_columns(self, target: TableDefinition) -> list[tuple[ColumnDefinition, ColumnDefinition]]:
+        """Return the columns of a table whose values are copied, as the source and the target have them."""
+        given = {one.name: one for one in self._source.tables[target.name].columns}
+        pairs = []
+        for column in target.columns:
+            if column.name in given:
+                pairs.append((given.pop(column.name), column))
+            elif not (column.is_nullable or column.default or column.identity or column.generated):
+                self.obstacles.append(
+                    f"column {column.name} of {target.name} needs a value, but only the target has it"
+                )
+        self.losses += [f"column {name} of {target.name}: the target's table lacks it" for name in given]
+        self.losses += [
+            f"column {new.name} of {target.name}: the target computes it"
+            for old, new in pairs
+            if new.generated and not old.generated
+        ]
+        return [(old, new) for old, new in pairs if not new.generated]
+
+    def check_unused(self, filled: Iterable[str]) -> None:
+        """Note that the copy would remove the rows of some tables."""
+        if names := [name for name in filled if name not in _OF_MIGRATIONS]:
+            self.obstacles.append(f"the target has rows in {', '.join(names)}; give --replace to overwrite them")
+
+    def check_migrations(
+        self, source: Callable[[str], list[tuple[str]]], target: Callable[[str], list[tuple[str]]]
+    ) -> None:
+        """Note migrations that only one side has had. The copied history would not describe the target's tables."""
+        for table, name in {"django_migrations": "app || '.' || name", "alembic_version": "version_num"}.items():
+            if table in self._existing and table in self._source.tables:
+                query = f"SELECT {name} FROM {table}"
+                if ahead := sorted(row[0] for row in {*target(query)} - {*source(query)}):
+                    self.obstacles.append(f"only the target has had the migration {ahead[0]}; run it on the source too")
+
+    def conclude(self, report: MoveReport, *, is_partial: bool) -> None:
+        """List the findings, and raise UsageError unless the copy may go on."""
+        for text in self.losses:
+            report.note(f"cannot copy {text}")
+        for text in self.obstacles:
+            report.note(text)
+        if self.obstacles:
+            raise UsageError("correct what is listed above, and run the command again. Nothing was changed")
+        if self.losses and not is_partial:
+            raise UsageError("to copy the database without what is listed above, give --partial. Nothing was changed")

@@ -1,0 +1,95 @@
+"""Reads the blueprint of one of our databases."""
+
+from msgspec.structs import replace
+
+from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition
+from quorate.sql.typed.connection_functions import ENTRIES
+from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
+from quorate.sql.typed.schema.identities import rowid_column, sequence_of
+from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
+from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
+from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, quoted
+from quorate.sqlcore.values.types import DYNAMIC, SqlType
+
+
+def our_catalog(run: Run, other: Blueprint) -> Catalog:
+    """Return the schema. Columns that were made without a dialect take their types from the other side."""
+    types = {(table.name, one.name): str(one.type) for table in other.tables.values() for one in table.columns}
+    return Catalog(map(SchemaEntry._make, run(ENTRIES.format("main"))), lambda *column: types.get(column))
+
+
+def _column(run: Run, table: str, column: ColumnDefinition) -> ColumnDefinition:
+    if column.type == DYNAMIC:
+        stored = {kind for (kind,) in run(f"SELECT DISTINCT typeof({quoted(column.name)}) FROM {quoted(table)}")}
+        types = {"integer": "int8", "real": "float8", "blob": "bytea"}
+        column = replace(column, type=SqlType(types.get("".join(stored - {"null"}), "text")))
+    if not column.is_typed:
+        is_truth = column.type.name == "bool" and column.default.isdigit()
+        column = replace(column, default=literal(column.default) if is_truth else column.default)
+        column = replace(column, collation=column.stored.collation.removeprefix("binary"))
+    return replace(
+        column,
+        default="" if column.identity else column.default,
+        collation="C" if column.is_bytewise else column.collation,
+    )
+
+
+def _ids(run: Run, catalog: Catalog, table: str, column: str) -> SequenceRow:
+    """Return the position of a rowid, as a sequence without a name."""
+    used = run(f"SELECT max({quoted(column)}) FROM {quoted(table)}")
+    used += (
+        run("SELECT seq FROM sqlite_sequence WHERE name = ?", (table,)) if "sqlite_sequence" in catalog.by_name else []
+    )
+    last = max(value or 0 for (value,) in used)
+    return SequenceRow("", last=max(last, 1), is_called=last > 0)
+
+
+def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
+    columns = tuple(_column(run, table.name, one) for one in table.columns)
+    keys = tuple(one for one in table.constraints if one.kind == "primary key")
+    plan.add_table(replace(table, columns=columns, constraints=keys))
+    for one in table.constraints:
+        if one not in keys and not IS_JSON_CHECK(one.check):
+            plan.add_constraint(table.name, one.name, one.source)
+    plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]
+
+
+def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
+    """Return the blueprint. `run` takes statements of SQLite."""
+    plan, sequences = Blueprint(), all_sequences(run)
+    for name in sorted({*catalog.extensions()} - {"plpgsql"}):
+        plan.add_named("extension", name)
+    for name, labels in catalog.enums().items():
+        plan.add_enum(name, labels)
+    for name, collation in catalog.named("collation").items():
+        locale = collation.values[0]
+        plan.add_named("collation", name, f"(locale = {literal(locale)}{', provider = icu' * ('-' in locale[:4])})")
+    hidden = {
+        TABLE,
+        PROGRESS_TABLE,
+        *(name for (name,) in run("SELECT name FROM pragma_table_list WHERE type = 'shadow'")),
+    }
+    stored = {
+        one.name
+        for one in catalog.entries
+        if one.kind == "table" and not one.name.startswith(("sqlite_", TERMS_PREFIX))
+    }
+    for table in filter(None, map(catalog.describe, sorted(stored.union(catalog.names()) - hidden))):
+        if table.kind == "table":
+            _add_table(plan, run, table)
+        elif table.is_typed:
+            plan.add_named("view", table.name, f"{listed(one.name for one in table.columns)} AS {table.query}")
+        else:
+            plan.losses.append(f"{table.name}: only SQLite knows what this view or virtual table means")
+        for column in table.columns:
+            if column == rowid_column(table):
+                plan.counters[table.name, column.name] = _ids(run, catalog, table.name, column.name)
+            elif own := sequence_of(column):
+                plan.counters[table.name, column.name] = sequences.pop(Reader(own).table_name())
+    for row in sequences.values():
+        plan.add_sequence(row)
+    triggers = (one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name))
+    plan.losses += [f"trigger {one.name} of {one.table}: PostgreSQL needs a stored function for it" for one in triggers]
+    return plan
