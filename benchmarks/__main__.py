@@ -112,6 +112,21 @@ def tracing(clients: int = 64, rounds: int = 5, seconds: float = 2.0) -> None:
 
 
 @app.command()
+def tasks(
+    peers: Annotated[
+        Path | None, typer.Option(help="A Python with Django, celery, redis, procrastinate and psycopg.")
+    ] = None,
+    nodes: int = 3,
+    rounds: int = 5,
+) -> None:
+    """Compare Django's tasks with Celery on Redis and with a queue in PostgreSQL."""
+    from benchmarks.tasks import compare_tasks
+    from quorate.runtime import run
+
+    run(compare_tasks(peers and peers.absolute(), typer.echo, node_count=nodes, round_count=rounds))
+
+
+@app.command()
 def queues(
     rounds: int = 5,
     celery: Annotated[Path | None, typer.Option(help="A Python with celery[redis], to compare with Celery.")] = None,

@@ -27,6 +27,7 @@ _DEFAULTS: Final[dict[str, Any]] = {
     "CONCURRENCY": 8,
     "LEASE": 15,
     "TIMEOUT": None,
+    "LIMIT": None,
     "SCHEDULES": {},
     "WORKFLOWS": (),
 }
@@ -71,6 +72,7 @@ class QuorateBackend(BaseTaskBackend):
                 "backoff": self.options["BACKOFF"],
                 "keep_failed": self.keep_s,
                 "keep_keys": self.keep_s,
+                "limit": self.options["LIMIT"],
             }
             no_client: Any = None
             Queue(no_client, "check", **self.queue_options)
