@@ -7,12 +7,13 @@ import signal
 import socket
 import threading
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-_SIGNALS: Final = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
+_SIGNALS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
 # By descriptor, the device and inode of Quorate's sockets. A number may have been used again since.
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 _forking: Final = threading.local()
+_is_separating: Final = threading.Event()
 
 
 def _identity(descriptor: int) -> tuple[int, int]:
@@ -21,14 +22,16 @@ def _identity(descriptor: int) -> tuple[int, int]:
 
 
 def keep_from_children(descriptor: int) -> None:
-    """Note a socket that `separate_children` applies to."""
-    with contextlib.suppress(OSError):
-        _sockets[descriptor] = _identity(descriptor)
+    """Note a socket of Quorate, if this process has called `separate_children`."""
+    if _is_separating.is_set():
+        with contextlib.suppress(OSError):
+            _sockets[descriptor] = _identity(descriptor)
 
 
 def separate_children() -> None:
     """From now on, reset the children of fork(). On Linux, also kill the process group when this process ends."""
     process_id = os.getpid()
+    _is_separating.set()
 
     def before() -> None:  # a signal that arrives before the reset would be passed to the event loop of the parent
         _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)

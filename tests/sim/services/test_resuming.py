@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from quorate.kernel.errors import TimedOut
 from quorate.lab.campaigns import Fleet
 from quorate.services.workflows import Failed, parallel, step, workflow
 from quorate.sim import World
@@ -127,3 +128,31 @@ def test_the_last_change_of_each_key_is_seen_under_faults(seed):
     with World(seed) as world:
         (fleet := Fleet(world)).start(serve, 3)
         fleet.run(main, timeout_s=100)
+
+
+@pytest.mark.parametrize("fate", ["applied", "cancelled", "deleted"])
+def test_after_a_commit_without_an_answer_its_followers_run_only_if_it_was_applied(fleet, fate):
+    async def follow():
+        LOG.append(fate)
+
+    async def main(db):
+        queue, write = db.queue("q"), db.executor.write
+
+        async def lose(args):
+            db.executor.write = write
+            if fate == "applied":
+                await write(args)
+            else:
+                await (queue.cancel(1, running=True) if fate == "cancelled" else queue.delete())
+            raise TimedOut("no answer")
+
+        @queue.worker()
+        async def handle(job):
+            await asyncio.sleep(1)
+            job.tx._after_commit, db.executor.write = (follow,), lose
+
+        await queue.put(None)
+        await asyncio.sleep(4)
+
+    fleet.run(main)
+    assert ["applied"] * (fate == "applied") == LOG

@@ -18,7 +18,7 @@ class Cluster:
         self.now = 0
         self.proposed: list[Command] = []
         self.group = SimpleNamespace(
-            is_leader=True, epoch=1, write=lambda command, _answer: self.proposed.append(command)
+            is_leader=True, epoch=1, epoch_start_index=0, write=lambda command, _answer: self.proposed.append(command)
         )
         clock: Any = SimpleNamespace(now=lambda: self.now)
         group: Any = self.group

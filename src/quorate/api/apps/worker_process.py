@@ -170,8 +170,8 @@ def main() -> int:
         target=_outlive, args=(supervisor, options.grace_s, retired), name="supervisor", daemon=True
     ).start()
     overseer = Overseer(options, partial(_retire, retired), partial(_stop, supervisor))
-    keep_from_children(supervisor.fileno())
     separate_children()
+    keep_from_children(supervisor.fileno())
     try:
         app = _prepare(options)
         os.register_at_fork(after_in_child=app._connection.leave_parent)

@@ -14,7 +14,15 @@ from quorate.client import Transaction
 from quorate.django.db.base import DatabaseWrapper
 from quorate.django.locations import Location, locate_service
 from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
-from quorate.django.tasks.records import Call, Progress, find_task, progress_key, read_progress, to_result
+from quorate.django.tasks.records import (
+    START_STORED_AFTER_S,
+    Call,
+    Progress,
+    find_task,
+    progress_key,
+    read_progress,
+    to_result,
+)
 from quorate.django.tasks.values import to_plain
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, to_seconds
@@ -34,6 +42,7 @@ _DEFAULTS: Final[dict[str, Any]] = {
 # The id of a result is random characters, "-" and the name of the queue. Django promises fewer than 64 characters.
 _RANDOM_COUNT: Final = 22
 _QUEUE_NAME_COUNT_MAX: Final = 40
+_START_POLL_COUNT: Final = 10
 
 
 def _is_queue_name(name: object) -> bool:
@@ -153,6 +162,10 @@ class QuorateBackend(BaseTaskBackend):
         # In this order, because a worker stores the outcome before the job ends.
         job = None if (job_id := queue.id_of(result_id)) is None else queue.job(job_id)
         progress = queue._loop.run(read_progress(queue._inner, result_id))
+        for _ in range(_START_POLL_COUNT if job is not None and job.state == "running" else 0):
+            if progress is None:  # a result that is RUNNING should have its start
+                time.sleep(START_STORED_AFTER_S / 5)
+                progress = queue._loop.run(read_progress(queue._inner, result_id))
         if progress is not None and progress.outcome and (job is None or progress.outcome == "SUCCESSFUL"):
             return progress, progress.outcome
         if job is None:

@@ -17,6 +17,8 @@ from quorate.django.tasks.values import RESULT, from_plain
 from quorate.services import Queue, decode, objects
 from quorate.store import queue_messages
 
+START_STORED_AFTER_S: Final = 0.1
+"""A first attempt that ends sooner stores only its outcome."""
 # Release b6904740 has written no larger progress.
 _INLINE_BYTES_MAX: Final = 4 << 20
 

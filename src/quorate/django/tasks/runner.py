@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import functools
 import os
 import socket
@@ -16,10 +17,10 @@ from django.utils.module_loading import import_string
 from quorate.api import App, AppQueue, BorrowedLoop
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
-from quorate.django.tasks.records import Call, Progress, progress_key, read_progress, to_result
+from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, progress_key, read_progress, to_result
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
-from quorate.kernel.errors import Conflict, Fenced, UsageError
+from quorate.kernel.errors import Fenced, QuorateError, UsageError
 from quorate.services import OUTAGES, RETRY_S, Drop, Job, Step, attempts, is_final, objects, run_function
 
 T = TypeVar("T")
@@ -73,28 +74,34 @@ class _Attempt:
         self._backend = backend
         self._job = job
         self._progress = Progress.of(job.payload)
-        self._worker_id = f"{socket.gethostname()[:50]}:{os.getpid()}"
+        self._is_saved = False
 
     async def run(self) -> None:
+        job = self._job
+        stored = await self._patiently(lambda: read_progress(self._queue, job.payload.id))
+        progress = self._progress = stored or self._progress
+        if progress.outcome == "SUCCESSFUL":
+            return
+        if not (stored and job._is_repeated):
+            progress.outcome, progress.last_attempted_at = "", time.time()
+            progress.started_at = progress.started_at or progress.last_attempted_at
+            progress.worker_ids += ["unknown"] * (job.attempt - 1 - len(progress.worker_ids))  # they died at once
+            progress.worker_ids.append(f"{socket.gethostname()[:50]}:{os.getpid()}")
+        if stored or job.attempt > 1:
+            await self._save()
+        job._on_failure = functools.partial(run_function, _like_a_request, self._fail_after)
+        noting = asyncio.create_task(self._note_start(copy.copy(progress)), name="store the start of a task")
         try:
-            await self._begin(is_first=True)
-        except Conflict:
-            own = self._progress
-            stored = await self._patiently(lambda: read_progress(self._queue, self._job.payload.id))
-            self._progress = stored or Progress.of(self._job.payload)
-            if self._progress.outcome == "SUCCESSFUL":
-                return
-            if stored != own and not self._job._is_repeated:  # they are equal if only the reply was lost
-                await self._begin(is_first=False)
-        self._job._on_failure = functools.partial(run_function, _like_a_request, self._fail_after)
-        await run_function(_like_a_request, self._run_task)
+            await run_function(_like_a_request, self._run_task)
+        finally:
+            noting.cancel()
 
-    async def _begin(self, *, is_first: bool) -> None:
-        progress = self._progress
-        progress.outcome, progress.last_attempted_at = "", time.time()
-        progress.started_at = progress.started_at or progress.last_attempted_at
-        progress.worker_ids.append(self._worker_id)
-        await self._save(is_first=is_first)
+    async def _note_start(self, progress: Progress) -> None:
+        """Store that the first attempt runs. A task need not wait for that, and a short one needs no such write."""
+        await asyncio.sleep(START_STORED_AFTER_S)
+        if not self._is_saved:
+            with contextlib.suppress(QuorateError):  # its outcome may have been stored first
+                await self._save(first=progress)
 
     @property
     def _is_over(self) -> bool:
@@ -163,12 +170,14 @@ class _Attempt:
             # The error of a receiver is logged. It must not change an outcome that is stored.
             signals.task_finished.send_robust(type(self._backend), task_result=result)
 
-    async def _save(self, *, is_first: bool = False) -> None:
+    async def _save(self, *, first: Progress | None = None) -> None:
+        self._is_saved = True
+
         async def write() -> None:
             async with self._db.transaction(while_held=self._job.held) as tx:
-                if is_first:
+                if first is not None:
                     tx.expect(progress_key(self._queue, self._job.payload.id), 0)
-                self._progress.store_in(tx, self._queue, self._job.payload.id, self._backend.keep_s)
+                (first or self._progress).store_in(tx, self._queue, self._job.payload.id, self._backend.keep_s)
 
         await self._patiently(write)
 

@@ -77,6 +77,8 @@ class Job(Generic[T]):
     _acknowledgement: tuple[bytes | int, ...] = field(default=(), init=False, repr=False)
     # Whether a transaction with its acknowledgement was applied, so that the queue needs no outcome.
     _is_acknowledged: bool = field(default=False, init=False, repr=False)
+    # Whether a commit of `tx` has had no answer.
+    _is_in_doubt: bool = field(default=False, init=False, repr=False)
     # Whether the handler runs again after a conflict.
     _is_repeated: bool = field(default=False, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
@@ -434,13 +436,14 @@ class _Shift:
                 await job._on_failure(error)
 
     async def _has_committed(self, job: Job[Any]) -> bool:
-        """Return whether `tx` was applied. While the lease lasts, nothing else can have ended the job."""
-        while not job.tx._is_applied:
+        """Return whether `tx` was applied. While the queue knows this worker, nothing else removes a running job."""
+        while job._is_in_doubt and not job.tx._is_applied:
             with contextlib.suppress(*OUTAGES):
                 found = await stored_job(self._queue, job.id)
-                return (found is None or found.state == "done") and self._held.remaining > 0
+                is_known = (await self._queue.counts()).workers > 0 and self._held.remaining > 0
+                return is_known and (found is None or found.state == "done")
             await asyncio.sleep(RETRY_S)
-        return True
+        return job.tx._is_applied
 
     async def _maybe_end(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Run the handler and apply its transaction; return False if it should run again."""
@@ -512,7 +515,7 @@ class _Shift:
 
         Sending it again is safe, because its acknowledgement succeeds only once.
         """
-        tx, is_in_doubt = job.tx, False
+        tx = job.tx
         while True:
             try:
                 await tx.commit()
@@ -520,11 +523,11 @@ class _Shift:
             except OUTAGES:
                 if self._is_over:
                     raise
-                is_in_doubt = True
+                job._is_in_doubt = True
                 await asyncio.sleep(RETRY_S)
                 continue
             except Conflict:
-                if not is_in_doubt and self._worker.concurrency:
+                if not job._is_in_doubt and self._worker.concurrency:
                     if not contender.may_repeat(tx):
                         raise
                     await contender.wait(tx)

@@ -55,7 +55,7 @@ def pay(context, code):
         transaction.on_commit(lambda: SEEN.put("undone"))
         raise KeyError
     transaction.on_commit(lambda: SEEN.put((values(), pay.get_result(context.task_result.id).status)))
-    return eval(code, {**globals(), "Post": Post, "time": time})
+    return eval(code, {**globals(), "Post": Post, "time": time, "result_id": context.task_result.id})
 
 
 @base.task
@@ -122,6 +122,11 @@ class Atomic(TransactionTestCase):
         with options(TIMEOUT=0.05), working():
             assert finished(pay.enqueue("time.sleep(0.3)")).errors[0].exception_class is TimeoutError
         assert values() == [-1]
+
+    def test_a_task_that_has_just_begun_has_its_start(self):
+        with working():
+            own = finished(pay.enqueue("pay.get_result(result_id).attempts"))
+        assert (own.return_value[0], own.attempts, SEEN.get_nowait()) == (1, 1, ([1], "SUCCESSFUL"))
 
     def test_other_blocks_commit_at_their_end(self):
         with working():
