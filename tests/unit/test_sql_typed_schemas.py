@@ -251,3 +251,12 @@ def test_a_definition_with_an_unknown_function_fails_at_once(site):
         with pytest.raises(sqlite3.Error, match=r"missing|count"):
             site.rows(f"ALTER TABLE t {action}")
     assert site.rows("INSERT INTO t DEFAULT VALUES RETURNING a") == [(None,)]
+
+
+def test_typed_triggers_and_views_use_virtual_tables(site):
+    site.rows("""CREATE TABLE t (a text); CREATE VIRTUAL TABLE words USING fts5(a); CREATE VIEW v AS SELECT * FROM words;
+        CREATE TRIGGER copies AFTER INSERT ON t BEGIN
+            SELECT RAISE(ABORT, 'empty') WHERE new.a = ''; INSERT INTO words VALUES (upper(new.a)); END""")
+    with pytest.raises(sqlite3.IntegrityError, match="empty"):
+        site.rows("INSERT INTO t VALUES ('ä'); INSERT INTO t VALUES ('')")
+    assert site.rows("ALTER TABLE words RENAME TO others; SELECT * FROM v") == [("Ä",)]

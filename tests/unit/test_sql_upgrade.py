@@ -20,6 +20,7 @@ OLD_COLUMNS = [
     ("NUMERIC(8, 3)", None, 0.1, Decimal("0.100"), Decimal("0.101")),
     ("datetime", "timestamptz", "2020-01-01 10:00:00", *(datetime(2020, 1, 1, 10, 0, 0, n, UTC) for n in (0, 1))),
     ("DATETIME", "timestamp", "2020-01-01 10:00:00.000000", *(datetime(2020, 1, 1, 10, 0, 0, n) for n in (0, 1))),
+    ("time", "time", "10:00:00.500", time(10, 0, 0, 500_000), time(11)),
     ("TIME", None, "10:00:00.000000", time(10), time(11)),
     ("DATETIME", "interval", "1970-01-10 00:00:00.000000", timedelta(9), timedelta(10, 0, 5)),
     ("bigint", "interval", 9_000_000, timedelta(0, 9), timedelta(10)),
@@ -131,3 +132,11 @@ def test_copies_keep_the_format_and_a_rollback_takes_it_back(site, tmp_path):
             one.plain.execute("INSERT INTO item (name) VALUES ('ä')")
         with pytest.raises(sqlite3.NotSupportedError, match="marks SQL format 2"):
             one.open(None).execute("PRAGMA application_id = 0")
+
+
+def test_an_old_generated_column_can_get_a_typed_expression(site):
+    site.plain.execute("CREATE TABLE t (a decimal DEFAULT (CAST('10' AS NUMERIC)), b decimal AS (a / 4))")
+    site.typed._type_hints = lambda *_: "numeric(8,2)"
+    assert site.rows("INSERT INTO t DEFAULT VALUES RETURNING b") == [(2,)]
+    assert (upgrade(site.typed), untyped_columns(site.typed._catalog())) == (["t"], ["t.b"])
+    assert site.rows("ALTER TABLE t ALTER b SET EXPRESSION AS (a / 4); SELECT b FROM t") == [(Decimal("2.50"),)]

@@ -81,7 +81,8 @@ def define_sequence(run: Run, text: str, table_of: Callable[[str], str | None]) 
     for name in reader.listed(reader.table_name) if verb == "drop" else [reader.table_name()]:
         table = None if name in known else table_of(name)
         if (name in known or table is not None) == (verb == "create") or (table and verb == "drop"):
-            if not is_lenient:
+            # The sequence of ids has followed its table to the new name already.
+            if not is_lenient and not (reader.take("rename to") and table_of(reader.name())):
                 raise (
                     sql_error("42P07", f'sequence "{name}" already exists')
                     if verb == "create"

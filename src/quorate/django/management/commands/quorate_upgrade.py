@@ -54,6 +54,8 @@ def _upgrade(connection: DatabaseWrapper) -> list[str]:
         editor.execute(f"DROP TABLE IF EXISTS {deferred_keys.TABLE}")
         connection.connection._type_hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
         changed = upgrade(connection.connection)
+        changed += [table.name for model, table in tables.items() if _renew_expressions(editor, model, table)]
+        changed += upgrade(connection.connection)  # the columns that the old expressions have held back
         for table in tables.values():
             for column in table.columns:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):
@@ -62,6 +64,22 @@ def _upgrade(connection: DatabaseWrapper) -> list[str]:
         for model, part in parts:
             (editor.add_index if isinstance(part, models.Index) else editor.add_constraint)(model, part)
     return sorted({*changed, *(tables[model].name for model, _ in parts)})
+
+
+def _renew_expressions(editor: Any, model: Any, table: Any) -> bool:
+    """Replace the defaults and generations that have SQLite's meaning, and return whether there were any."""
+    actions = []
+    for field in model._meta.local_concrete_fields:
+        if (column := table.column(field.column)) and not column.is_typed:
+            if field.generated:
+                actions.append((field.column, "EXPRESSION AS", *field.generated_sql(editor.connection)))
+            elif column.default and field.db_default is not models.NOT_PROVIDED:
+                actions.append((field.column, "DEFAULT", *editor.db_default_sql(field)))
+    for name, what, sql, params in actions:
+        editor.execute(
+            f"ALTER TABLE {editor.quote_name(table.name)} ALTER {editor.quote_name(name)} SET {what} ({sql})", params
+        )
+    return bool(actions)
 
 
 def _without_old_parts(editor: Any, model: Any, table: Any) -> list[Any]:

@@ -127,6 +127,9 @@ class Alteration:
             editor.rewrite_table(with_column(self._table, column := replace(column, is_nullable=True)))
             if column.stored.default and not column.default:
                 self.set_default(column, "")
+        elif column.generated and parser.take("set expression as"):
+            changed = with_resolved_type(editor, replace(column, generated=parser.enclosed_text(), is_typed=True))
+            change_type(editor, self._table, changed, "NULL")
         elif parser.take("drop expression if exists", "drop expression"):
             rebuild(
                 editor,

@@ -145,6 +145,8 @@ def _form(column: ColumnDefinition) -> StoredForm | None:
     if kind.name.startswith("time") and declared not in ("datetime", "time"):
         # SQLAlchemy writes six places, but SQLite's own clock none.
         return StoredForm(parsed, padded, padded * (declared in ("DATETIME", "TIME") and not column.stored.default))
+    if kind.name.startswith("time") and column.stored.default:  # Django's Now() has written three places
+        return StoredForm(parsed, "{0}")
     if kind.name.startswith("json"):  # SQLite stores a number as such
         return StoredForm(parsed.format("CAST({0} AS TEXT)"), "{0}")
     return StoredForm(parsed, "{0}") if kind.name == "inet" else None

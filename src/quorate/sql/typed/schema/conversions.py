@@ -61,6 +61,8 @@ def keeps_form(old: ColumnDefinition, new: ColumnDefinition) -> bool:
     """Return whether an expression of SQLite finds the same kind of values in both columns."""
     if old.type.name in INTEGER_BITS or old.type.name.startswith("json"):
         return new.type.name in INTEGER_BITS if old.type.name in INTEGER_BITS else new.type.name.startswith("json")
+    if old.stored.declared in ("datetime", "time"):
+        return old.type.name == new.type.name
     return old.type.name == new.type.name and (typed_column(old).form is None) == (typed_column(new).form is None)
 
 

@@ -31,7 +31,7 @@ def translated(error: E, catalog: Catalog) -> E | Exception:
     """Return PostgreSQL's error for a violated constraint. Any other error is returned as it is."""
     if not isinstance(error, apsw.ConstraintError | sqlite3.IntegrityError) or getattr(error, "sqlstate", None):
         return error
-    code = getattr(error, "extendedresult", None) or getattr(error, "sqlite_errorcode", apsw.SQLITE_CONSTRAINT)
+    code = getattr(error, "extendedresult", getattr(error, "sqlite_errorcode", apsw.SQLITE_CONSTRAINT))
     return with_code(error_for(str(error), catalog), code)
 
 

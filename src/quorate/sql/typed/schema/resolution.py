@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, relation_of, typed_column
+from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, relation_of, type_check, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import known_collation
-from quorate.sqlcore import Tokens, folded, messages
+from quorate.sqlcore import Tokens, folded, messages, quoted
 from quorate.sqlcore.values.types import DYNAMIC, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
@@ -80,6 +80,9 @@ def with_compiled_values(editor: Editor, table: TableDefinition, column: ColumnD
             column.default, Relation("", {}, enum_types={column.enum: column.labels}), target=typed_column(column)
         ).sql
         default = _constant(editor, _without_query(default)) or f"({default})"
+        row = f"(SELECT {default} AS {quoted(column.name)})"
+        if column.enum and editor.query(f"SELECT 1 FROM {row} WHERE NOT ({type_check(column)})"):
+            raise sql_error("22P02", f"invalid input value for enum {column.enum}: {column.default}")
     if column.generated:
         if any(one.generated for one in filter(None, map(table.column, mentioned(column.generated)))):
             raise sql_error("42P17", f'the generated column "{column.name}" cannot use a generated column')
@@ -168,7 +171,9 @@ def require_comparable(child: TableDefinition, key: ConstraintDefinition, parent
     for own, other in zip(key.columns, key.parent_columns, strict=True):
         pair = column_in(child, own), column_in(parent, other)
         kinds = {
-            "number" if one.type.name in (*INTEGER_BITS, "numeric") else one.type.name.replace("bpchar", "text")
+            "number"
+            if one.type.name in (*INTEGER_BITS, "numeric") and one.stored.declared != "text"
+            else one.type.name.replace("bpchar", "text")
             for one in pair
         }
         if len(kinds - {DYNAMIC.name}) > 1 and all(one.is_typed for one in pair):

@@ -17,7 +17,7 @@ from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore import TYPED_MARK, Schema, folded, messages, quoted
+from quorate.sqlcore import TYPED_MARK, Schema, folded, messages, quoted, without_literals
 from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
 
 _NOW: Final = re.compile(
@@ -99,7 +99,7 @@ def _typed(editor: Editor, table: str, column: ColumnDefinition) -> ColumnDefini
     if _NOW.fullmatch(default) and kind.name.startswith(("time", "date")):
         default = "now()"
     elif default and default == stored.default:
-        if re.match(r"\(*(?:current_|\w+\()", folded(default)):
+        if re.search(r"current_|\b(?!cast\b)\w+ ?\(", folded(without_literals(default, len(default)))):
             return None
         text = compile_expression(f"CAST(CAST({quoted(column.name)} AS {kind}) AS text)", _source(column)).sql
         [(value,)] = editor.query(f"SELECT {text} FROM (SELECT {default} AS {quoted(column.name)})")

@@ -2,15 +2,16 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import combinations, islice
 from typing import Final
 
 import apsw
 from msgspec.structs import replace
 
-from quorate.sql.typed.compiler import compile_statement
-from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.compiler import Compiled, compile_statement
+from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
+from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
@@ -26,9 +27,18 @@ from quorate.sqlcore.values.types import TEXT, UNKNOWN, sql_error
 _ATTEMPT_COUNT_MAX: Final = 64
 
 
+def _compiled(editor: Editor, text: str, rows: Mapping[str, Relation] | None = None) -> Compiled:
+    schema = TypedSchema(b"", 0, editor.catalog)
+    while True:
+        try:
+            return compile_statement(Generated(text), schema, rows)
+        except NeedsEngineError as missing:
+            schema.learn(editor.engine, missing.args[0])
+
+
 def compiled_query(editor: Editor, query: str, names: tuple[str, ...]) -> tuple[str, tuple[ColumnDefinition, ...]]:
     """Return a query for SQLite, and its columns. The first ones get the given names."""
-    compiled = compile_statement(Generated(query), editor.catalog)
+    compiled = _compiled(editor, query)
     if len(names) > len(compiled.columns):
         raise sql_error("42601", "there are more column names than columns")
     names += tuple(one.name for one in compiled.columns[len(names) :])
@@ -86,14 +96,14 @@ def _trigger_text(editor: Editor, trigger: TableDefinition) -> str:
     rows, pieces = dict.fromkeys(("old", "new"), relation_of(table)), [head, quoted(table.name)]
     parser.take("for each row")
     if parser.take("when"):
-        query = Generated(f"SELECT 1 WHERE {parser.expression_text()}")
-        pieces.append(f"WHEN ({compile_statement(query, editor.catalog, rows=rows).text})")
+        query = f"SELECT 1 WHERE {parser.expression_text()}"
+        pieces.append(f"WHEN ({_compiled(editor, query, rows).text})")
     pieces.append(parser.expect("begin").upper())
     while not parser.take("end"):
         start = parser.place
         while parser.next() != ";":
             pass
-        pieces.append(compile_statement(Generated(parser.source(start)), editor.catalog, rows=rows).text + ";")
+        pieces.append(_compiled(editor, parser.source(start), rows).text + ";")
     parser.expect_end()
     return " ".join([noted(trigger.name, trigger), *pieces, "END"])
 
