@@ -106,7 +106,8 @@ def test_typed_constraints_and_terms_hold_under_faults(seed, monkeypatch):
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", [4, 14, 34])
 def test_without_faults_typed_writers_fail_only_by_deadlock_or_their_level(seed, monkeypatch):
-    run_row_campaign(seed, monkeypatch, has_faults=False, kind=TypedCampaign)
+    counts = run_row_campaign(seed, monkeypatch, has_faults=False, kind=TypedCampaign)
+    assert counts.keys() <= {"ok", "fail", "Deadlock", "SerializationFailure"}
 
 
 STAY = "INSERT INTO stays VALUES ({}, 1, 1, 3, NULL)".format

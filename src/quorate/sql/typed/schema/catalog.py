@@ -28,7 +28,7 @@ from quorate.sqlcore.values import library
 
 Hints: TypeAlias = Callable[[str, str], str | None]
 """Returns the type that the model of an ORM has for a column of a table."""
-IS_JSON_CHECK: Final = re.compile(r"""\(*json_valid\(("[^"]+")\) or \1 is null\)*""", re.IGNORECASE).fullmatch
+IS_JSON_CHECK: Final = re.compile(r"""\A\(*json_valid\(("[^"]+")\) or \1 is null\)*""", re.IGNORECASE).fullmatch
 
 
 class Catalog:

@@ -26,18 +26,18 @@ _DECLARED: Final = dict.fromkeys(("bool", *INTEGER_BITS), "int") | {
     "bytea": "blob",
     "dynamic": "",
 }
-# Declarations of SQLite → their type, and those that a model may have instead.
+# Words in declarations of SQLite → their type, and those that a model may have instead.
 _OLD_TYPES: Final = {
-    "bool(ean)?": "bool",
-    "(unsigned )?(tiny|small|medium|big ?)?int(eger|[248])?( unsigned)?": "int8 interval bool",
-    "real|float|double( precision)?": "float8 numeric",
-    "decimal|numeric": "numeric",
-    "datetime|timestamp": "timestamp timestamptz interval",
+    "bool boolean": "bool",
+    "int integer tinyint smallint mediumint bigint int2 int4 int8": "int8 interval bool",
+    "real float double": "float8 numeric",
+    "decimal numeric": "numeric",
+    "datetime timestamp": "timestamp timestamptz interval",
     "date": "date",
     "time": "time",
     "json": "jsonb json",
     "blob": "bytea",
-    ".*(char|clob|text).*": "text uuid inet jsonb json date time timestamp timestamptz",
+    "text clob char character varchar nchar nvarchar": "text uuid inet jsonb json date time timestamp timestamptz",
 }
 _DAY: Final = "[0-9][0-9][0-9][0-9]-[01][0-9]-[0-3][0-9]"
 _CLOCK: Final = "[0-2][0-9]:[0-5][0-9]:[0-5][0-9]"
@@ -114,7 +114,7 @@ def _decimal_check(name: str, modifiers: tuple[int, ...], *, is_real: bool) -> s
 def old_type(declared: str, hint: str | None) -> SqlType:
     """Return the type of a column without a note. A hint counts if the declaration can have such values."""
     base, _, rest = folded(declared).partition("(")
-    found = (names for pattern, names in _OLD_TYPES.items() if re.fullmatch(pattern, " ".join(base.split())))
+    found = (names for words, names in _OLD_TYPES.items() if {*words.split()} & {*base.split()})
     names, modifiers = next(found, DYNAMIC.name).split(), tuple(map(int, re.findall(r"\d+", rest)))
     hinted = Reader(hint).type() if hint else DYNAMIC
     if hint and (names == [DYNAMIC.name] or hinted.name in names[bool(modifiers) or names[0] == "text" :]):

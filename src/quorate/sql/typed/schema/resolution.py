@@ -19,7 +19,7 @@ from quorate.sqlcore.values.types import DYNAMIC, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(
-    r"pg_(?:now|statement_time|clock\w*|random\w*|nextval|currval|database_name|serial_sequence|setval|\w*advisory\w*)|random|randomblob"
+    r"pg_(?:now|statement_time|clock\w*|random\w*|nextval|currval|database_name|serial_sequence|setval|advisory)|random|randomblob"
 )
 
 

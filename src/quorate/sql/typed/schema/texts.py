@@ -18,7 +18,7 @@ from quorate.sqlcore import Tokens, folded, quoted
 P = TypeVar("P", bound=Part)
 
 INTERNAL: Final = "quorate_"
-_NOTE: Final = re.compile(r"\s*/\*pg (\{.*?\})\*/")
+_NOTE: Final = re.compile(r"\A\s*/\*pg (\{.*?\})\*/")
 _NAME_BYTES_MAX: Final = 63
 
 
