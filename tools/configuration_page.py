@@ -68,6 +68,7 @@ TABLES: tuple[type, ...] = (
     config.Storage,
     config.Tracing,
     config.Backups,
+    config.Quotas,
     eviction.Eviction,
     eviction.DatabaseEviction,
     keyspaces.Keyspace,
@@ -89,6 +90,7 @@ SHOWN_BELOW = (
     "tracing",
     "eviction",
     "backups",
+    "quotas",
 )
 
 

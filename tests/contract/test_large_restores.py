@@ -1,4 +1,7 @@
-"""A restore needs bounded memory and linear time. RESTORE_MB=10000 runs the full size, with 40 GB of disk."""
+"""A restore needs bounded memory and linear time.
+
+The full size needs 30 GB of disk: RESTORE_MB=10000 pytest -m soak -s -o faulthandler_timeout=0 FILE
+"""
 
 import asyncio
 import os

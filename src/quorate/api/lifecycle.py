@@ -80,7 +80,10 @@ class Lifecycle:
 
     async def _maybe_load_certificates(self, config: Config) -> bool:
         certificates, tls = self._certificates, config.tls
-        return certificates is not None and await asyncio.to_thread(certificates.load, tls.files, tls.optional_on)
+        if certificates is None or not await asyncio.to_thread(certificates.load, tls.files, tls.optional_on):
+            return False
+        certificates.close_revoked()
+        return True
 
     def _require_running(self) -> None:
         if self._is_stopping.is_set():

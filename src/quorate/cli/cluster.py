@@ -67,6 +67,9 @@ def status(access: Access) -> None:
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
+        if any(info.get("protect_calls") == "unset" for info in infos):
+            advice = "upgrade the programs, and set access.protect_calls = true"
+            console.print(f"warning: the ports of RPC and actors are open; {advice}", highlight=False, soft_wrap=True)
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
         for line in filter(None, (newest.get("backups"), *newest.get("backup_problems", ()))):
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)

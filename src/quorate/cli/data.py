@@ -79,16 +79,26 @@ def join(
 
 
 def certs(
-    names: Annotated[list[str], typer.Argument(help="One certificate each, such as node-1 node-2 client.")],
+    names: Annotated[list[str] | None, typer.Argument(help="One certificate each, such as node-1 client.")] = None,
     directory: Annotated[Path, typer.Option("--dir", help="Output directory.")] = Path("certs"),
     hosts: Annotated[
         str, typer.Option(help="Host names and addresses of the certificates. Default: 127.0.0.1,localhost.")
     ] = "",
     days: Annotated[int, typer.Option(help="How long they are valid.", min=1, max=3_650)] = 825,
     renew: Annotated[bool, typer.Option("--renew", help="Renew existing ones; keys and hosts stay.")] = False,
+    revoke: Annotated[
+        bool, typer.Option("--revoke", help="Revoke them in ca.pem; --renew then makes new keys.")
+    ] = False,
 ) -> None:
     """Make certificates for development (mutual TLS), and an authority if the directory has none."""
-    from quorate.runtime import make_certificates
+    from quorate.runtime import make_certificates, revoke_certificates
 
+    if revoke:
+        revoke_certificates(directory, names or [])
+        echo(f"{directory}/ca.pem has a new revocation list; copy it to all nodes and clients")
+        if not renew:
+            return
+    if not names:
+        raise typer.BadParameter("give the name of at least one certificate")
     make_certificates(directory, names, hosts=hosts.replace(",", " ").split(), day_count=days, renews=renew)
     echo(f"{directory}/ca.pem and {len(names)} certificates with keys; for development only")

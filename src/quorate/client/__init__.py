@@ -15,6 +15,7 @@ from quorate.client.local import LocalExecutor, plain
 from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.moves import MoveStatus, move_keys
+from quorate.client.obstacles import WrongSettings
 from quorate.client.participants import SqlConnection, add_command
 from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.client.ranges.inner import InnerTransaction
@@ -71,6 +72,7 @@ __all__ = [
     "Value",
     "Versioned",
     "Watch",
+    "WrongSettings",
     "abandon",
     "add_command",
     "back_off",

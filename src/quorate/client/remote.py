@@ -21,6 +21,7 @@ from quorate.client.binding import Binding, abandon
 from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.identity import ClusterIdentity, cluster_id_in
+from quorate.client.obstacles import Obstacles, WrongSettings
 from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
@@ -133,6 +134,7 @@ class RemoteExecutor:
         self._tls = tls
         self._database = 0
         self._identity = ClusterIdentity()
+        self._obstacles = Obstacles(has_tls=tls is not None)
         self._is_closed = False
         self._begin()
 
@@ -172,7 +174,7 @@ class RemoteExecutor:
         """Return an executor for the same cluster and user, which shares no connection with this one."""
         addresses = list(self._addresses)
         other = RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
-        other._identity = self._identity
+        other._identity, other._obstacles = self._identity, self._obstacles
         return other
 
     def in_database(self, number: int) -> "RemoteExecutor":
@@ -338,7 +340,12 @@ class RemoteExecutor:
             await to_loop()
             if not isinstance(failure, NotLeader):
                 self._drop(connection)
-            if self._is_closed or self.env.clock.now() + delay_s * 1e9 >= deadline:
+            failure = self._obstacles.explain(failure, self._addresses)
+            if (
+                self._is_closed
+                or isinstance(failure, WrongSettings)
+                or self.env.clock.now() + delay_s * 1e9 >= deadline
+            ):
                 raise self._identity.explain(doubt or failure)
             await asyncio.sleep(delay_s * (0.5 + self.env.rng.random() / 2))
             delay_s = min(delay_s * 2, _DELAY_S_MAX)
@@ -455,7 +462,7 @@ class RemoteExecutor:
     async def _open(self, address: Address, deadline: Instant) -> Connection:
         left_ns = min(deadline - self.env.clock.now(), self.attempt_timeout)
         try:
-            async with asyncio.timeout(max(0, left_ns) / 1e9):
+            async with self._obstacles.noted(address), asyncio.timeout(max(0, left_ns) / 1e9):
                 connection = await Connection.open(
                     self.env.streams, address, user=self._user, password=self._password, tls=self._tls
                 )
@@ -501,7 +508,8 @@ class RemoteExecutor:
             except Unreachable as cause:
                 # That a node is down says less than that the others have no leader.
                 failure, address = failure if isinstance(failure, NotLeader) else cause, self._next_address()
-            if self.env.clock.now() + _RETRY_S * 1e9 >= deadline:
+            failure = self._obstacles.explain(failure, self._addresses)
+            if isinstance(failure, WrongSettings) or self.env.clock.now() + _RETRY_S * 1e9 >= deadline:
                 raise failure
             await asyncio.sleep(_RETRY_S)
 

@@ -16,6 +16,7 @@ from quorate.runtime.directory import (
     write_identity,
 )
 from quorate.runtime.disk import RealDisk
+from quorate.runtime.disk_encryption import describe_encryption
 from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.outlets import drain_output, unblock_output
@@ -24,7 +25,14 @@ from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.shipped import shared_files
 from quorate.runtime.systemd import report_ready
 from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
-from quorate.runtime.tls import client_context, loadable_pem, make_certificates, plain_pem, server_context
+from quorate.runtime.tls import (
+    client_context,
+    loadable_pem,
+    make_certificates,
+    plain_pem,
+    revoke_certificates,
+    server_context,
+)
 from quorate.runtime.usage import process_usage
 from quorate.runtime.workers import STATE_WORKERS, no_thread
 
@@ -40,6 +48,7 @@ __all__ = [
     "RealNetwork",
     "RealStreams",
     "client_context",
+    "describe_encryption",
     "drain_output",
     "fitting_connection_count",
     "following_context",
@@ -65,6 +74,7 @@ __all__ = [
     "replace_file",
     "report_ready",
     "reserve_files",
+    "revoke_certificates",
     "run",
     "separate_children",
     "server_context",

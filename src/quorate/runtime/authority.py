@@ -7,12 +7,13 @@ from pathlib import Path
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from quorate.kernel.errors import UsageError
-from quorate.runtime.tls import plain_pem
+from quorate.runtime.tls import REVOCATION_LIST, plain_pem, revocation_lists
 
 _AUTHORITY: Final = "Quorate development authority"
 _AUTHORITY_DAY_COUNT: Final = 3_650
@@ -30,10 +31,11 @@ def create_authority(directory: Path) -> None:
 
 def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> None:
     """Write a certificate, or renew it if it exists."""
-    signer, path = _read_key(directory / "ca.key"), directory / f"{name}.pem"
-    if not _has_certificate(directory / "ca.pem", signer):
-        raise UsageError(f"{directory}/ca.key does not belong to ca.pem; copy the key of the current authority there")
-    key = (_read_key if path.exists() else _new_key)(path.with_suffix(".key"))
+    signer, path = _signer(directory), directory / f"{name}.pem"
+    revoked = {entry.serial_number for one in _lists(directory) for entry in one}
+    old = _certificates(path)[:1]
+    keeps_key = path.exists() and not any(one.serial_number in revoked for one in old)
+    key = (_read_key if keeps_key else _new_key)(path.with_suffix(".key"))
     names = x509.SubjectAlternativeName(map(_host_name, hosts or ("127.0.0.1", "localhost")))
     if path.exists() and not hosts:
         try:
@@ -42,14 +44,60 @@ def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> N
             )
         except (ValueError, x509.ExtensionNotFound) as cause:
             raise UsageError(f"cannot read the hosts of {path}; give them with --hosts") from cause
+    for one in old:  # it stays valid, so the thief of its key could use it
+        with (directory / "ca.renewed").open("ab") as file:
+            file.write(one.public_bytes(Encoding.PEM))
     _sign(_draft(name, key, day_count).add_extension(names, critical=False), signer, path)
 
 
-def _has_certificate(path: Path, key: ec.EllipticCurvePrivateKey) -> bool:
+def revoke(directory: Path, names: Sequence[str]) -> None:
+    """Replace the revocation list of the current authority by one that has these certificates too."""
+    signer, path, now = _signer(directory), directory / "ca.pem", dt.datetime.now(dt.UTC)  # noqa: TID251
+    authority = next(one for one in _certificates(path) if one.public_key() == signer.public_key())
+    own = [one for one in _lists(directory) if one.is_signature_valid(signer.public_key())]
+    entries = {entry.serial_number: entry for one in own for entry in one}
+    for name in names:
+        found = [one for one in _certificates(directory / f"{name}.pem") if one != authority]
+        try:
+            found[0].verify_directly_issued_by(authority)
+        except (IndexError, ValueError, InvalidSignature):
+            raise UsageError(f"{directory / name}.pem is not a certificate of ca.key; nothing was revoked") from None
+        for one in (found[0], *_certificates(directory / "ca.renewed")):
+            if one.public_key() == found[0].public_key():
+                entries[one.serial_number] = x509.RevokedCertificateBuilder(one.serial_number, now).build()
+    # An expired list would refuse all certificates.
+    span = now - dt.timedelta(days=1), authority.not_valid_after_utc
+    draft = x509.CertificateRevocationListBuilder(authority.subject, *span, [], list(entries.values()))
+    draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+    draft = draft.add_extension(x509.CRLNumber(len(entries)), critical=False)
+    lists = [*(one for one in _lists(directory) if one not in own), draft.sign(signer, hashes.SHA256())]
+    kept = REVOCATION_LIST.sub(b"", plain_pem(path)).rstrip() + b"\n"
+    _replace(path, kept + b"".join(one.public_bytes(Encoding.PEM) for one in lists))
+
+
+def self_signed() -> tuple[bytes, bytes]:
+    """Return a certificate without an authority, and its key, as PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    certificate = _draft("port", key, _AUTHORITY_DAY_COUNT).sign(key, hashes.SHA256())
+    return certificate.public_bytes(Encoding.PEM), key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def _signer(directory: Path) -> ec.EllipticCurvePrivateKey:
+    key = _read_key(directory / "ca.key")
+    if not any(one.public_key() == key.public_key() for one in _certificates(directory / "ca.pem")):
+        raise UsageError(f"{directory}/ca.key does not belong to ca.pem; copy the key of the current authority there")
+    return key
+
+
+def _lists(directory: Path) -> list[x509.CertificateRevocationList]:
+    return [x509.load_der_x509_crl(data) for data in revocation_lists(directory / "ca.pem")]
+
+
+def _certificates(path: Path) -> list[x509.Certificate]:
     try:
-        return any(one.public_key() == key.public_key() for one in x509.load_pem_x509_certificates(plain_pem(path)))
+        return x509.load_pem_x509_certificates(plain_pem(path))
     except (FileNotFoundError, ValueError):
-        return False
+        return []
 
 
 def _host_name(host: str) -> x509.GeneralName:
@@ -73,8 +121,12 @@ def _draft(name: str, key: ec.EllipticCurvePrivateKey, day_count: int) -> x509.C
 def _sign(draft: x509.CertificateBuilder, signer: ec.EllipticCurvePrivateKey, path: Path) -> None:
     # The identifier tells two authorities with the same name apart, while one replaces the other.
     draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+    _replace(path, draft.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
+
+
+def _replace(path: Path, data: bytes) -> None:
     partial = path.with_suffix(".new")
-    partial.write_bytes(draft.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
+    partial.write_bytes(data)
     partial.replace(path)  # a running node may read it at any time
 
 

@@ -1,5 +1,6 @@
 """The certificates of a running node, which can be replaced without closing a port."""
 
+import asyncio
 import contextlib
 import logging
 import ssl
@@ -8,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel.errors import ConfigError
-from quorate.runtime.tls import client_context, server_context
+from quorate.runtime.tls import client_context, revocation_lists, self_signed_context, server_context
 
 log = logging.getLogger("quorate.tls")
 
@@ -21,6 +22,14 @@ class NodeContext(ssl.SSLContext):
     """Begins each connection with the newest context. A context cannot forget an authority, so it is replaced."""
 
     newest: Callable[[], ssl.SSLContext]
+    # Gets each connection of an event loop after its handshake.
+    on_connection: Callable[[asyncio.Transport], None] | None = None
+
+    def for_own_port(self) -> tuple[ssl.SSLContext, str]:
+        """Return a context with which this client can serve, and the SHA-256 of its new certificate."""
+        context, (own, pin) = NodeContext(ssl.PROTOCOL_TLS_SERVER), self_signed_context()
+        context.newest = lambda: own
+        return context, pin
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
         """Begin a connection of an event loop."""
@@ -64,12 +73,37 @@ class Certificates:
         self._contexts: dict[str, ssl.SSLContext] = {}
         # What the contexts were made from.
         self._source: object = None
+        # Connections with the serial number of their peer, and how many were open when they were last examined.
+        self._connections: list[tuple[asyncio.Transport, bytes]] = []
+        self._open_count = 0
+        self._revoked = b""
 
     def context(self, port: str) -> ssl.SSLContext:
         """Return the context of a port, or with "dial" the one for connecting to peers. It follows every `load`."""
         switch = NodeContext(self._contexts[port].protocol)
         switch.newest = lambda: self._contexts[port]
+        switch.on_connection = self._add
         return switch
+
+    def _add(self, transport: asyncio.Transport) -> None:
+        if not transport.is_closing() and (certificate := transport.get_extra_info("peercert")):
+            number = int(certificate["serialNumber"], 16)
+            serial = number.to_bytes(number.bit_length() // 8 + 1, signed=True)
+            self._connections.append((transport, bytes([2, len(serial)]) + serial))
+            # The handshake may have begun before the list was read.
+            if len(self._connections) > 2 * self._open_count + 64 or self._is_revoked(self._connections[-1][1]):
+                self.close_revoked()
+
+    def _is_revoked(self, serial: bytes) -> bool:
+        return serial + b"\x17\x0d" in self._revoked  # an entry is a DER integer and a UTCTime (RFC 5280, 5.1)
+
+    def close_revoked(self) -> None:
+        """End the open connections of revoked certificates. Call it on the event loop."""
+        self._connections = [one for one in self._connections if not one[0].is_closing()]
+        self._open_count = len(self._connections)
+        for transport, serial in self._connections:
+            if self._is_revoked(serial):
+                transport.abort()
 
     def load(self, files: tuple[str, str, str], optional_ports: Collection[str]) -> bool:
         """Use a certificate, key and authority for new connections; return whether anything has changed.
@@ -107,7 +141,7 @@ class Certificates:
                 raise
             log.warning("%s", cause)  # at the start there is nothing better to use
             expiry, self.problem = 0, str(cause)
-        self._contexts = contexts
+        self._contexts, self._revoked = contexts, b"".join(revocation_lists(Path(files[2])))
         ends = [_expiry_of(authority) for authority in contexts["dial"].get_ca_certs()]
         self.numbers["certificate_expiry_time_seconds"] = min([expiry, *ends])
 

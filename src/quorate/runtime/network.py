@@ -13,6 +13,7 @@ from quorate.runtime.certificates import NodeContext
 from quorate.runtime.children import keep_from_children
 
 DATAGRAM_BYTES_MAX = 65_507
+_FIRST_BYTE_S_MAX = 60
 HANDSHAKE_COUNT_MAX = 128
 """Per port of a node."""
 
@@ -112,17 +113,35 @@ class _Handshakes:
     A port counts a connection only after its handshake, so without a limit anyone could use up the files of the node.
     """
 
-    def __init__(self, factory: Callable[[], asyncio.Protocol], tls: ssl.SSLContext) -> None:
+    def __init__(self, factory: Callable[[], asyncio.Protocol], tls: NodeContext) -> None:
         self._factory, self._tls = factory, tls
         # Oldest first.
         self._tasks: dict[socket.socket, asyncio.Task[None]] = {}
+
+    async def _accept(self, raw: socket.socket) -> None:
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        with contextlib.ExitStack() as refused:
+            refused.callback(raw.close)
+            loop.add_reader(raw.fileno(), readable.set)
+            try:
+                await asyncio.wait_for(readable.wait(), _FIRST_BYTE_S_MAX)
+            finally:
+                loop.remove_reader(raw.fileno())
+            if raw.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b"*":  # a Redis client, which can show the cause
+                raw.recv(1 << 16)
+                raw.send(b"-UNREACHABLE this port requires TLS\r\n")
+                return
+            refused.pop_all()
+        transport, _ = await loop.connect_accepted_socket(self._factory, raw, ssl=self._tls)
+        if self._tls.on_connection is not None:
+            self._tls.on_connection(transport)
 
     def begin(self, raw: socket.socket) -> None:
         """Begin a handshake, and end the oldest if there are too many."""
 
         async def run() -> None:
             with contextlib.suppress(OSError):
-                await asyncio.get_running_loop().connect_accepted_socket(self._factory, raw, ssl=self._tls)
+                await self._accept(raw)
             del self._tasks[raw]
 
         self._tasks[raw] = asyncio.create_task(run(), name="TLS handshake")
@@ -147,6 +166,8 @@ class RealStreams:
         except OSError as cause:
             raise _with_address(cause, address) from cause
         _no_delay(transport)
+        if isinstance(tls, NodeContext) and tls.on_connection is not None:
+            tls.on_connection(transport)
         return transport
 
     async def listen(

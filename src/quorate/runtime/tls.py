@@ -1,10 +1,13 @@
 """Mutual TLS from PEM files, and a development certificate authority."""
 
+import base64
 import importlib.util
 import os
+import re
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
@@ -12,6 +15,7 @@ from typing import Final
 from quorate.kernel import decode_leniently
 from quorate.kernel.errors import ConfigError, UsageError
 
+REVOCATION_LIST: Final = re.compile(rb"-----BEGIN X509 CRL-----([^-]*)-----END X509 CRL-----\s*")
 _MEMORY: Final = "/dev/shm"
 """A directory whose files are not written to a disk, on Linux."""
 
@@ -30,10 +34,21 @@ def loadable_pem(file: str) -> Iterator[str]:
     if plain == Path(file).read_bytes():
         yield file
         return
-    with NamedTemporaryFile(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as copy:  # only its owner can read it
-        copy.write(plain)
-        copy.flush()
-        yield copy.name
+    with _private_file(plain) as copy:
+        yield copy
+
+
+@contextmanager
+def _private_file(data: bytes) -> Iterator[str]:
+    with NamedTemporaryFile(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as file:  # only its owner can read it
+        file.write(data)
+        file.flush()
+        yield file.name
+
+
+def revocation_lists(authority: Path) -> list[bytes]:
+    """Return the lists in the file of an authority, as DER."""
+    return [base64.b64decode(text) for text in REVOCATION_LIST.findall(plain_pem(authority))]
 
 
 def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -> ssl.SSLContext:
@@ -44,6 +59,8 @@ def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -
                 context.load_cert_chain(chain, secret, password="")  # never prompt for the password of a key
         with loadable_pem(authority) as trusted:
             context.load_verify_locations(trusted)
+        if context.cert_store_stats()["crl"]:
+            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     except (OSError, ssl.SSLError) as cause:
         raise ConfigError(
             f"tls: cannot use {', '.join(filter(None, (certificate, key, authority)))}: {cause}"
@@ -63,13 +80,38 @@ def client_context(certificate: str, key: str, authority: str) -> ssl.SSLContext
     return _load(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), certificate, key, authority)
 
 
+def _require_cryptography(purpose: str) -> None:
+    if importlib.util.find_spec("cryptography") is None:
+        raise UsageError(f"{purpose} needs the cryptography package: install Quorate with the extra 'tls'")
+
+
+def self_signed_context() -> tuple[ssl.SSLContext, str]:
+    """Return a context for listening with a new key, and the SHA-256 of its certificate."""
+    _require_cryptography("serving calls in a cluster with TLS")
+    from quorate.runtime.authority import self_signed
+
+    context, (certificate, key) = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), self_signed()
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    with _private_file(certificate + key) as file:
+        context.load_cert_chain(file)
+    return context, sha256(ssl.PEM_cert_to_DER_cert(certificate.decode())).hexdigest()
+
+
+def revoke_certificates(directory: Path, names: Sequence[str]) -> None:
+    """Add certificates, and those that they have renewed, to the revocation list in ca.pem. Raise UsageError."""
+    _require_cryptography("revoking certificates")
+    from quorate.runtime.authority import revoke
+
+    revoke(directory, names)
+
+
 def make_certificates(
     directory: Path, names: Sequence[str], *, hosts: Sequence[str] = (), day_count: int = 825, renews: bool = False
 ) -> None:
     """Write NAME.pem and NAME.key for each name, and the authority ca.pem and ca.key if they do not exist.
 
-    For development, not for production. A renewed certificate keeps its key, and its hosts unless others are given.
-    The default hosts of a new one are 127.0.0.1 and localhost.
+    For development, not for production. A renewed certificate keeps its key unless it is revoked, and its hosts unless
+    others are given. The default hosts of a new one are 127.0.0.1 and localhost.
 
     Raises:
         UsageError: a new certificate exists or a renewed one does not, the authority has no key, a name or host is
@@ -83,8 +125,7 @@ def make_certificates(
             raise UsageError(f"{directory / name}.pem {problem}; nothing was written")
     if not all(host and host.isascii() for host in hosts):
         raise UsageError(f"hosts must be addresses or ASCII names, got {list(hosts)}")
-    if importlib.util.find_spec("cryptography") is None:
-        raise UsageError("creating certificates needs the cryptography package: install Quorate with the extra 'tls'")
+    _require_cryptography("creating certificates")
     from quorate.runtime.authority import create_authority, issue
 
     if not (renews or (directory / "ca.pem").exists()):

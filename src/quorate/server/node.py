@@ -103,6 +103,7 @@ class Node:
         # Called when watchers may have missed changes.
         self.on_missed: dict[Callable[[], None], None] = {}
         # Called every 200 ms.
+        self.on_info: list[Callable[[NodeInfo], None]] = []
         self.on_look: list[Callable[[], None]] = [self.timings.pace.look]
         # Completed with the cause when the node cannot continue.
         self.failed: asyncio.Future[QuorateError] = asyncio.get_running_loop().create_future()
@@ -561,6 +562,8 @@ class Node:
         describe_backups(self.members, self.config.backups, info)
         if self.healer is not None:
             self.healer.describe(info)
+        for describe in self.on_info:
+            describe(info)
         info.keyspaces = keyspace_infos(self.config, self.keyspaces)
         if self.audit is not None:
             self.audit.describe(info)

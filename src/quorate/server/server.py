@@ -20,8 +20,10 @@ from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.server.queue_census import QueueCensus
+from quorate.server.quotas import QuotaGuard
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
+from quorate.store import NodeInfo
 from quorate.store import limits as store_limits
 
 if TYPE_CHECKING:
@@ -83,6 +85,8 @@ class Server:
         self.node.on_missed[self._changes_missed] = None
         if not config.audit:
             self.users.table = UserTable(self.node, self.users)
+            QuotaGuard(self.node, self.users)
+            self.node.on_info.append(self._describe_calls)
         if config.access.trail_key:
             self.users.trail = Trail(env, config.access.trail_key.encode())
         self.users.record("start", "", "")
@@ -119,6 +123,13 @@ class Server:
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
+
+    def _describe_calls(self, info: NodeInfo) -> None:
+        config = self.node.config
+        if config.access.protect_calls is None and info.cluster_id == "0":
+            info.protect_calls = "unset" if config.tls.redis or self.users.is_secured else "off"
+        else:
+            info.protect_calls = "off" if config.access.protect_calls is False else "on"
 
     def _on_long_argument(self) -> bool:
         """Return whether the cluster accepts a long argument; tell the peers that this node may be busy with it."""

@@ -131,6 +131,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backups: str = ""
     restorable_ms: int = 0
     backup_problems: list[str] = []
+    # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
+    protect_calls: str = "off"
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -18,7 +18,10 @@ class ForwardingExecutor:
     def __init__(self, client: Client, loop: asyncio.AbstractEventLoop) -> None:
         self.env = client.executor.env
         self.rng = client.executor.rng
-        self._user = getattr(client.executor, "_user", "")
+        # Commits name their user, and ports take their protection from the connection.
+        self._user, self._password, self._tls = (
+            getattr(client.executor, one, None) for one in ("_user", "_password", "_tls")
+        )
         self._client = client
         self._loop = loop
 

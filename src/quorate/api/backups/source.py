@@ -8,7 +8,7 @@ from msgspec import Raw
 from msgspec.msgpack import decode
 
 from quorate.api.backups.repository import Pair
-from quorate.client import Connection, LocalExecutor, RemoteExecutor
+from quorate.client import Connection, LocalExecutor, RemoteExecutor, WrongSettings
 from quorate.env import Address, Env
 from quorate.kernel import seconds
 from quorate.kernel.errors import (
@@ -102,6 +102,9 @@ class Source:
             deadline = deadline or clock.now() + _RETRY_FOR
             refusals = [cause for cause in failures if not isinstance(cause, Unreachable)]
             damage += [cause for cause in failures if isinstance(cause.__cause__, StorageError)]
+            if isinstance(remote := self.executor, RemoteExecutor):
+                explained = remote._obstacles.explain(failures[0], self.addresses)
+                refusals += [explained] if isinstance(explained, WrongSettings) else []
             if refusals or clock.now() > deadline:
                 raise (refusals or damage or failures)[0]
             await asyncio.sleep(0.5)

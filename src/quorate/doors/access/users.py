@@ -11,7 +11,7 @@ from quorate.doors.access.passwords import SALT_BYTES, SLOW, Passwords, fast_has
 from quorate.doors.access.trail import Trail
 from quorate.env import Env
 from quorate.kernel.errors import ConfigError, Refused
-from quorate.store import User, access
+from quorate.store import ReplyError, User, access
 
 log = logging.getLogger("quorate.access")
 
@@ -98,6 +98,8 @@ class Users:
         self.all = dict(configured)
         self.table: Table | None = None
         self.trail: Trail | None = None
+        # Set while there are quotas: returns the refusal for a user, a database and a request.
+        self.quota: Callable[[str, int, list[bytes]], ReplyError | None] | None = None
         self.on_change: dict[Callable[[], None], None] = {}
         # By reason, object and user; the newest last.
         self.denials: dict[tuple[str, str, str], Denial] = {}

@@ -64,6 +64,14 @@ def authenticate(connection: Connection, user: bytes, password: bytes) -> ReplyE
 
 def denial(connection: Connection, request: Request, spec: CommandSpec) -> ReplyError | None:
     """Return why the user may not make a valid request; None if it may."""
+    refusal, quota, session = _lacking(connection, request, spec), connection.server.users.quota, connection.session
+    if refusal is not None or quota is None:
+        return refusal
+    db = session.queue_db if session is not None and session.queue is not None else connection.db
+    return quota(connection.account.user.name, db, request)
+
+
+def _lacking(connection: Connection, request: Request, spec: CommandSpec) -> ReplyError | None:
     account, session, users = connection.account, connection.session, connection.server.users
     if account.user.is_unrestricted and (spec.name in access.WRAPPERS or not isinstance(spec, DoorCommand)):
         return None

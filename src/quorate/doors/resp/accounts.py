@@ -69,11 +69,14 @@ class Account:
         areas = self._users.areas
         self.user, self.guard, self.rate = user, access.Guard(user, areas), user.limits["maxrate"]
         self.confines_scripts = not user.is_unrestricted
+        self.checks_quotas = bool(self._users.quota)
         # The commands that need no further check, and so may take the fast path.
         self.commands = {
             name: spec
             for name, spec in (STORE_COMMANDS.items() if user.has_all_keys and not self.rate else ())
-            if user.may_run(spec.name) and not (self.confines_scripts and spec.name in _COMPOUND)
+            if user.may_run(spec.name)
+            and not (self.confines_scripts and spec.name in _COMPOUND)
+            and not (self.checks_quotas and spec.is_write)
         }
 
     def may_see(self, change: Change) -> bool:
@@ -145,7 +148,7 @@ class Accounts:
     def _on_change(self) -> None:
         for name, account in list(self._accounts.items()):
             old, user = account.user, self._users.all.get(name) or User(name)
-            if user.rules() == old.rules():
+            if user.rules() == old.rules() and account.checks_quotas == bool(self._users.quota):
                 continue
             account.update(user)
             for connection in list(account.connections):

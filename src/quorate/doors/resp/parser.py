@@ -259,6 +259,9 @@ class RequestParser:
 
     def _read_inline(self, buffer: bytearray) -> Request | None:
         """Return the words of a line (none for an empty line), or None if it is incomplete or invalid."""
+        if buffer.startswith(b"\x16\x03\x01", self._offset):  # its client would wait for the rest of the handshake
+            self._refuse("this port does not use TLS")
+            return None
         end = buffer.find(b"\n", self._offset)
         if (len(buffer) if end < 0 else end) - self._offset > INLINE_BYTES_MAX:
             self._refuse("too big inline request")

@@ -8,6 +8,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 RELOADABLE: Final = (
     "access.http_login",
+    "access.protect_calls",
     "access.users",
     "admin_password",
     "backups.environment",
@@ -31,6 +32,9 @@ RELOADABLE: Final = (
     "log.level",
     "log.slow_request_ms",
     "password",
+    "quotas.buckets",
+    "quotas.databases",
+    "quotas.users",
     "sentinel_names",
     "storage.checkpoint_entry_count",
     "storage.checkpoint_log_bytes",

@@ -10,6 +10,7 @@ from quorate.protocols.ordering import Design
 from quorate.server.config.backups import Backups
 from quorate.server.config.eviction import Eviction
 from quorate.server.config.keyspaces import Keyspace, Site
+from quorate.server.config.quotas import Quotas
 from quorate.server.config.signing import Signing
 
 
@@ -81,6 +82,9 @@ class Access(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dns_networks: tuple[str, ...] = ()
     # A secret of at least 16 characters. With it, the node records security events in the folder `trail`.
     trail_key: str = ""
+    # The ports of RPC and actors require the login and the TLS of the cluster, from the next start of their program.
+    # Default: true, except in a cluster that an earlier release has created.
+    protect_calls: bool | None = None
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -241,6 +245,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     allow_hidden_keys: tuple[str, ...] = ()
     eviction: Eviction = Eviction()
     backups: Backups = Backups()
+    quotas: Quotas = Quotas()
 
     @property
     def node_id(self) -> NodeId:

@@ -112,6 +112,8 @@ class Batches:
             [b"QUORATE.EXPECT", layout.head, base.stamp],
             [b"MSET", *[one for pair in puts.items() for one in pair]],
         ]
+        if any(self._site.exceeds_quota(user, calls[1]) for user in version.users):
+            return {}  # each client then writes its own pages, and only those that do not fit are refused
         if self._site.replica.group.write_refusal and version.is_cleanup:
             calls.append([b"DEL", layout.cleanup])
         assert self._turn.hold is not None, "locks are granted only by the current coordinator"

@@ -42,6 +42,8 @@ class Desk:
     def __init__(self, context: PartContext, node: Backend, replicas: list[Replica]) -> None:
         # By the name of their turn.
         self.coordinators: dict[bytes, Coordinator] = {}
+        # See `Users.quota`.
+        self.quota: Callable[[str, int, list[bytes]], object] | None = None
         self._context, self._node, self._replicas = context, node, replicas
         self._clock = context.env.clock
         # Token → the group, the node that has the request, the deadline, and where the reply goes.
@@ -120,6 +122,7 @@ class Desk:
         has_clients = bool(context.config.listen.redis or context.config.listen.peer)
         until = self._changed_at[replica] + _LEASE * has_clients
         site = Site(context.env, self._clock, self._node, replica, parts[1], parts[2], turn, until, self._statistics)
+        site.exceeds_quota = lambda user, args: bool(self.quota and self.quota(user, 0, args))
         found = self.coordinators[turn] = Coordinator(site)
         return found
 

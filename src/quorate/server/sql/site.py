@@ -1,5 +1,6 @@
 """What the parts of a coordinator know about their node."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -29,6 +30,8 @@ class Site:
     reclaims_until: int
     statistics: SqlStatistics
     is_closed: bool = False
+    # For a user and a write.
+    exceeds_quota: Callable[[str, list[bytes]], bool] = lambda _user, _args: False
 
     @property
     def is_local(self) -> bool:

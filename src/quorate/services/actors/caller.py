@@ -12,7 +12,7 @@ from quorate.kernel.errors import IndefiniteError, Overloaded, Stale, TimedOut, 
 from quorate.resilience import Rejected, deadline, remaining
 from quorate.services.actors.actor import Actor, ActorClass, CallCycle, Reply, Request, callers
 from quorate.services.registry.instance import Instance
-from quorate.services.rpc import Call, Channels, EnvClock, RemoteError
+from quorate.services.rpc import Call, Channels, EnvClock, PortKey, RemoteError
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, check_name, decode, encode, to_seconds
 
@@ -91,7 +91,7 @@ class Caller:
         if (host := self.host_of(shard)) is None:
             return Reply("no host is known; start one with db.host_actors()", Unreachable.code)
         call = Call(self.actors.name, "deliver", encode({"request": request}, f"the arguments of {request.method}"))
-        sent = asyncio.create_task(self._send(Address(host.host, host.port), call), name="call an actor")
+        sent = asyncio.create_task(self._send(host, call, self._service._key_of(host.id)), name="call an actor")
         try:
             while not (await asyncio.wait([sent], timeout=CHECK_S))[0]:
                 if self.host_of(shard) != host:  # a host that is paused or cut off would never answer
@@ -100,9 +100,12 @@ class Caller:
         finally:
             sent.cancel()
 
-    async def _send(self, address: Address, call: Call) -> Reply:
+    async def _send(self, host: Instance, call: Call, key: PortKey) -> Reply:
+        address = Address(host.host, host.port)
         try:
-            reply: Reply = decode(await self._channels.call(address, call, remaining() or 0.001), Reply, "the reply")
+            reply: Reply = decode(
+                await self._channels.call(address, call, remaining() or 0.001, key), Reply, "the reply"
+            )
         except (IndefiniteError, Unreachable, Overloaded, Rejected) as error:
             return Reply(str(error), Unreachable.code if isinstance(error, Rejected) else error.code)
         return reply

@@ -8,10 +8,13 @@ import contextlib
 import itertools
 from typing import Final, TypeAlias
 
+import msgspec
+
 from quorate.client import Consistency, Executor, KeyChange
 from quorate.kernel.errors import QuorateError
 from quorate.services.registry.instance import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
 from quorate.services.registry.traffic import ReleaseState, divide, read_release
+from quorate.services.rpc import PortKey
 from quorate.services.running import RETRY_S
 from quorate.store import prefix_end
 
@@ -32,6 +35,8 @@ class Catalog:
         # Service → id → instance.
         self.services: _Services = {}
         self.releases: dict[str, ReleaseState] = {}
+        # Of a single service, by id. They are not in `Instance`, which the HTTP port shows.
+        self.port_keys: dict[str, PortKey] = {}
         # Grows with every change.
         self.version = 0
         # Until it is set, a service without instances may just not have been read yet.
@@ -74,6 +79,7 @@ class Catalog:
                 self._put(services, releases, key, record)
             start = max(page) + b"\0"
         self.services, self.releases = services, releases
+        self.port_keys = {at: key for at, key in self.port_keys.items() if any(at in one for one in services.values())}
         self._usable = {name: self._select(name) for name in services}
         self.version += 1
         self.loaded.set()
@@ -141,10 +147,13 @@ class Catalog:
             return name
         instances = services.setdefault(name, {})
         before = instances.pop(instance_id, None)
+        self.port_keys.pop(instance_id, None)
         with contextlib.suppress(ValueError, RecursionError):
             instance = read_instance(instance_id, record or b"")
             if len(services) <= SERVICE_COUNT_MAX and sum(map(len, services.values())) < INSTANCE_COUNT_MAX:
                 instances[instance_id] = instance
+                if self._prefix != PREFIX.encode():
+                    self.port_keys[instance_id] = msgspec.json.decode(record or b"", type=PortKey)
             else:
                 self._is_incomplete = True
         if not instances:

@@ -13,6 +13,7 @@ Health: TypeAlias = Literal["healthy", "degraded", "failing"]
 
 PREFIX: Final = "quorate:service:"
 RECORD_BYTES_MAX: Final = 1_024
+_PORT_KEY_BYTES_MAX: Final = 128
 _LABEL: Final = "[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 RELEASE_ID: Final = "_release"
 KEY: Final = re.compile(rf"{PREFIX}\{{({_LABEL})\}}:({_LABEL}|{RELEASE_ID})")
@@ -57,7 +58,7 @@ def prefix_of(service: str) -> str:
 
 def read_instance(instance_id: str, record: bytes) -> Instance:
     """Return the instance that a record describes. Raise ValueError if the record is invalid."""
-    if len(record) > RECORD_BYTES_MAX:
+    if len(record) > RECORD_BYTES_MAX + _PORT_KEY_BYTES_MAX * record.startswith(b'{"secret":'):
         raise ValueError(f"a record may have at most {RECORD_BYTES_MAX} bytes, got {len(record)}")
     instance = msgspec.json.decode(record, type=Instance)
     host = ipaddress.ip_address(instance.host)

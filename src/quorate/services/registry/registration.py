@@ -22,7 +22,7 @@ from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.services.registry.health import Check, Probe, health_check
 from quorate.services.registry.instance import Health, Instance, check_label, prefix_of, read_instance
 from quorate.services.registry.sigterm import DelayedSigterm, repeat_sigterm
-from quorate.services.rpc import Call, Interface, RPCServer
+from quorate.services.rpc import Call, Interface, Protection, RPCServer
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, encode, to_seconds
@@ -247,17 +247,33 @@ async def expose(
 
     with contextlib.closing(RPCServer(db, name, handle, concurrency=concurrency)) as server:
         threads = threading.Semaphore(concurrency)
-        address = await server.listen(Address(options.get("host", LOOPBACK), port), tls)
-        async with _Exposed(server, db, name, address.port, {"check": None, **options}) as registration:
+        await (protection := Protection(db, tls)).begin(name)
+        server.admits = protection.admits
+        address = await server.listen(Address(options.get("host", LOOPBACK), port), protection.tls)
+        async with _Exposed(server, protection, db, name, address.port, {"check": None, **options}) as registration:
             yield registration
 
 
 class _Exposed(Registration):
     """Draining includes the calls in progress, because SIGTERM may end the process right after it."""
 
-    def __init__(self, server: RPCServer, db: Database, name: str, port: int, options: ServeOptions) -> None:
+    def __init__(
+        self, server: RPCServer, protection: Protection, db: Database, name: str, port: int, options: ServeOptions
+    ) -> None:
+        self._server, self._protection = server, protection
         super().__init__(db, name, port, options)
-        self._server = server
+
+    def _set_health(self, health: Health) -> None:
+        super()._set_health(health)
+        self._record = msgspec.json.encode(
+            msgspec.to_builtins(self._protection.key) | msgspec.to_builtins(self.instance)
+        )
+
+    async def _renew(self) -> bool:
+        if (is_registered := await super()._renew()) and self._protection.maybe_rotate():
+            self._set_health(self.instance.health)
+            self._changed.set()
+        return is_registered
 
     async def _leave(self) -> None:
         await super()._leave()

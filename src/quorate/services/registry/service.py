@@ -14,7 +14,7 @@ from quorate.services.registry.balancer import Balancer, Target
 from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.instance import Instance
 from quorate.services.registry.meter import Meter
-from quorate.services.rpc import Call, Channels, EnvClock, Interface
+from quorate.services.rpc import NO_KEY, Call, Channels, EnvClock, Interface, PortKey
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, to_seconds
 
@@ -118,7 +118,9 @@ class Service:
 
         async def attempt(call: Call, tried: list[Target]) -> bytes:
             with self._balancer.attempt(tried, key, _is_failure) as instance:
-                return await channels.call(Address(instance.host, instance.port), call, timeout_s)
+                return await channels.call(
+                    Address(instance.host, instance.port), call, timeout_s, self._key_of(instance.id)
+                )
 
         async def send(call: Call) -> bytes:
             with observe("rpc.call", f"{self.name}.{call.method}"):
@@ -129,6 +131,9 @@ class Service:
                     raise TimedOut(f"{self.name} did not answer in time; {call.method} may have run") from None
 
         return interface.proxy(self.name, send)
+
+    def _key_of(self, instance_id: str) -> PortKey:
+        return self._catalog.port_keys.get(instance_id, NO_KEY)
 
     def _policies(self, attempts: int, timeout_s: float, is_failure: Callable[[Exception], bool]) -> dict[bool, Policy]:
         """Return the policies for calls that may run twice (True) and for other calls."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from hashlib import sha256
 from typing import Final
 
 import msgspec
@@ -10,6 +11,7 @@ from quorate.client import Database
 from quorate.env import Address
 from quorate.kernel.errors import ConnectionLost, Overloaded, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
+from quorate.services.rpc.protection import NO_KEY, PortKey, pinning_context
 from quorate.services.rpc.wire import TIMEOUT_S_MIN, Call, EnvClock, Framed, Request, Response
 from quorate.services.telemetry import traceparent, tracestate
 
@@ -24,9 +26,9 @@ class Channels:
     def __init__(self, db: Database, tls: ssl.SSLContext | None = None) -> None:
         self._db, self._tls = db, tls
         self._clock = EnvClock(db.executor.env)
-        self._channels: dict[Address, _Channel] = {}
+        self._channels: dict[tuple[Address, str], _Channel] = {}
 
-    async def call(self, address: Address, call: Call, timeout: float = 10.0) -> bytes:
+    async def call(self, address: Address, call: Call, timeout: float = 10.0, key: PortKey = NO_KEY) -> bytes:
         """Send a call once, and return its result as JSON. The caller's deadline shortens `timeout`.
 
         Raises:
@@ -35,22 +37,22 @@ class Channels:
             QuorateError: What the handler raised.
         """
         with deadline(timeout, clock=self._clock):
-            channel = await self._connect(address)
+            channel = await self._connect(address, key.pin)
             left_s = remaining() or 0.0
         if left_s < TIMEOUT_S_MIN:
             raise Rejected("the deadline has passed; the call was not sent", part="deadline")
         try:
             async with asyncio.timeout(left_s):
-                return await channel.call(call, min(left_s, timeout))
+                return await channel.call(call, min(left_s, timeout), key.secret)
         except TimeoutError:
             raise TimedOut(f"{address} did not answer within {left_s:.3g} s; {call.method} may have run") from None
 
-    async def _connect(self, address: Address) -> "_Channel":
-        channel = self._channels.get(address)
+    async def _connect(self, address: Address, pin: str) -> "_Channel":
+        channel = self._channels.get((address, pin))
         if channel is None or channel.failure.get_loop() is not asyncio.get_running_loop():  # after fork()
             channel = _Channel()
-            self._db.spawn(self._keep(address, channel), "connection for calls")
-            self._channels[address] = channel
+            self._db.spawn(self._keep(address, pin, channel), "connection for calls")
+            self._channels[address, pin] = channel
         if not channel.failure.done():
             await asyncio.wait([channel.failure], timeout=remaining())
         failure = channel.failure.result() if channel.failure.done() else "timed out"
@@ -58,10 +60,14 @@ class Channels:
             raise Unreachable(f"no connection to {address} ({failure or 'closed'}); the call was not sent")
         return channel
 
-    async def _keep(self, address: Address, channel: "_Channel") -> None:
+    async def _keep(self, address: Address, pin: str, channel: "_Channel") -> None:
+        tls = self._tls or (pinning_context() if pin else None)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                await self._db.executor.env.streams.connect(address, lambda: channel, tls=self._tls)
+                await self._db.executor.env.streams.connect(address, lambda: channel, tls=tls)
+            if pin and not channel.has_certificate(pin):
+                channel.transport.abort()
+                raise OSError("its certificate is not the registered one")
             channel.failure.set_result("")
             try:
                 await channel.lost.wait()
@@ -70,7 +76,7 @@ class Channels:
         except OSError as cause:
             channel.failure.set_result(str(cause) or "timed out")
         finally:
-            del self._channels[address]
+            del self._channels[address, pin]
 
 
 class _Channel(Framed[Response]):
@@ -86,11 +92,15 @@ class _Channel(Framed[Response]):
         self._last_number = 0
         self._silence: asyncio.TimerHandle | None = None
 
-    async def call(self, call: Call, timeout_s: float) -> bytes:
+    def has_certificate(self, pin: str) -> bool:
+        session = None if self.lost.is_set() else self.transport.get_extra_info("ssl_object")
+        return session is not None and sha256(session.getpeercert(binary_form=True)).hexdigest() == pin
+
+    async def call(self, call: Call, timeout_s: float, secret: str) -> bytes:
         if self.transport.get_write_buffer_size() > _UNSENT_BYTES_MAX:
             raise Overloaded("too many earlier calls wait to be sent; the call was not sent")
         number = self._last_number = self._last_number + 1
-        self.send(Request(number, call, timeout_s, traceparent(), tracestate()))
+        self.send(Request(number, call, timeout_s, traceparent(), tracestate(), secret))
         result: asyncio.Future[bytes] = self._loop.create_future()
         self.calls[number] = result
         try:

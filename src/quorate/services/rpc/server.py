@@ -42,6 +42,8 @@ class RPCServer:
         self._clock = EnvClock(db.executor.env)
         self._connections: dict[_Caller, None] = {}
         self._tasks: dict[asyncio.Future[bytes], None] = {}
+        # Decides by the secret of a call.
+        self.admits: Callable[[str], bool] = lambda _secret: True
         self._closed = asyncio.Event()
         self._listener: Listener | None = None
 
@@ -66,6 +68,11 @@ class RPCServer:
             connection.transport.close()
 
     def _start(self, call: Call, request: Request) -> asyncio.Task[bytes]:
+        if not self.admits(request.secret):
+            # Not Denied, because a caller with an old record must try again, as after a restart on the same port.
+            raise Unreachable(
+                "this port requires a current login to its cluster, with version 0.3 or later; the call did not run"
+            )
         if not self._concurrency or self._db.is_closed:
             raise Unreachable(f"this instance of {self._name} is stopping; the call did not run")
         if len(self._tasks) >= self._concurrency:

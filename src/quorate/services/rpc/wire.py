@@ -49,6 +49,8 @@ class Request(msgspec.Struct, array_like=True):
     timeout_s: Annotated[float, msgspec.Meta(ge=TIMEOUT_S_MIN, le=TIMEOUT_S_MAX)] = TIMEOUT_S_MAX
     traceparent: str = ""
     tracestate: str = ""
+    # See `protection.py`.
+    secret: str = ""
 
 
 class Response(msgspec.Struct, array_like=True):

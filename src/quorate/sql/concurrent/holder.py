@@ -7,7 +7,7 @@ from functools import lru_cache
 from itertools import islice, takewhile
 from typing import Final
 
-from quorate.client import current_work, fork_count
+from quorate.client import WrongSettings, current_work, fork_count
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
 from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S, StatementClock
@@ -166,6 +166,8 @@ class LockHolder(Attendee):
                 return messages.LOCK_ANSWERS.decode(line.call(runner, args))
             except Refused as cause:
                 raise explained_sql_refusal(cause) from None
+            except WrongSettings:
+                raise
             except PASSING as cause:
                 self._is_in_doubt |= isinstance(cause, IndefiniteError) and bool(
                     request.written and request.written.rows

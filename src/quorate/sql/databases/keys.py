@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, TypeVar
 
-from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction
+from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction, WrongSettings
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
 from quorate.store import prefix_end
@@ -177,6 +177,8 @@ async def repeated(db: Database, request: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await request()
+        except WrongSettings:
+            raise
         except PASSING as cause:
             if db.is_closed or clock.now() >= deadline:
                 raise Unreachable(f"the cluster did not answer in time: {cause}") from cause

@@ -3,6 +3,7 @@
 Replicas evaluate them for the calls of scripts. So a change to what an existing call needs requires a new format.
 """
 
+from quorate.store.access.additions import Addition, additions
 from quorate.store.access.classes import CLASS_NAMES, PORT_FLAGS, all_names, classes_of, name_of
 from quorate.store.access.needs import LEVELS, WRAPPERS, Area, DeniedError, Guard, keyspace_of
 from quorate.store.access.scopes import SCRIPTS, confined
@@ -15,10 +16,12 @@ __all__ = [
     "PORT_FLAGS",
     "SCRIPTS",
     "WRAPPERS",
+    "Addition",
     "Area",
     "DeniedError",
     "Guard",
     "User",
+    "additions",
     "all_names",
     "classes_of",
     "confined",

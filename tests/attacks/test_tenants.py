@@ -1,0 +1,120 @@
+"""Quotas hold on every way of writing, and the ports of programs admit only users of the cluster."""
+
+import asyncio
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.env import Address
+from quorate.kernel import seconds
+from quorate.kernel.errors import DiskFull, Unreachable
+from quorate.server import Server
+from quorate.server.config.quotas import Quotas
+from quorate.services import Actor
+from quorate.services.rpc import Call, Channels, protection
+from tests.attacks.conftest import Site
+
+
+@pytest.fixture
+def quotas(monkeypatch):
+    table = Quotas(buckets={"photos": "100kb"}, users={"eve": "50kb"})
+    monkeypatch.setattr(Site, "config", lambda site, node, old=Site.config: replace(old(site, node), quotas=table))
+
+
+def test_a_user_stays_within_its_quota_on_all_nodes_and_after_a_restart(secured, quotas):
+    @secured(3, keyspaces={"wide": {"placement": {"by": "range"}, "prefix": "e:wide:"}})
+    async def _(site):
+        eve, value = await site.user("+@all ~e:* %R~* queue=mail"), bytes(5_000)
+        assert await site.admin("SET other", bytes(100_000)) == b"OK"
+        assert [await eve(f"SET e:{n}", value) for n in range(11)].count(b"OK") in (9, 10)
+        site.hosts[2].crash()
+        site.hosts[2].restart()
+        await asyncio.sleep(4)
+        for peer in [await site.login("eve", place) for place in range(3)]:
+            for line in ("rpush e:l", "QUORATE.ONCE 1 1 SET e:x", "EVAL 'return 1' 0", "QUORATE.ATEND e:l 1 SET e:x"):
+                assert await peer(line, value) == "DISKFULL", line
+            replies = [await peer("MULTI"), await peer("SELECT 3"), await peer("SET e:x", value)]
+            assert replies == [b"OK", b"QUEUED", "DISKFULL"]
+        async with site.client() as db:
+            with pytest.raises(DiskFull, match="user eve"):
+                await db.queue("mail").put("x" * 5_000)
+        await eve("SET e:wide:1 1")
+        assert "cannot be measured" in eve.error
+        for peer, line in ((eve, "DEL e:0 e:1"), (site.admin, "FLUSHALL")):
+            assert await peer(line) in (2, b"OK"), peer.error
+            await asyncio.sleep(1)
+            assert await eve("SET e:x", 2 * value) == b"OK"
+
+
+def test_a_full_bucket_can_be_emptied(secured, quotas):
+    @secured()
+    async def _(site):
+        await site.user("+@all ~* &*", name="ann")
+        async with site.client("ann") as db:
+            photos, rng = db.objects("photos"), random.Random(1)
+            await photos.put("a", rng.randbytes(100_000))
+            with pytest.raises(DiskFull, match="bucket photos"):
+                await photos.put("b", rng.randbytes(10_000))
+            await db.objects("photos2").put("b", rng.randbytes(200_000))
+            await photos.delete("a")
+            await photos.collect(force=True)
+            await asyncio.sleep(1)
+            await photos.put("b", rng.randbytes(90_000))
+
+
+class Greeter:
+    async def greet(self) -> str:
+        return "hello"
+
+
+class Counter(Actor):
+    count: int = 0
+
+    async def add(self) -> int:
+        self.count += 1
+        return self.count
+
+
+def call(db, registration, **options):
+    at = Address(registration.instance.host, registration.instance.port)
+    return Channels(db).call(at, Call("greeter", "greet", b"{}"), **options)
+
+
+def test_only_current_users_call_programs_even_without_the_cluster(secured, monkeypatch):
+    monkeypatch.setattr(protection, "_ROTATION_INTERVAL", seconds(5))
+
+    @secured()
+    async def _(site):
+        await site.user("+@all ~* &*")
+        async with site.client() as db, db.expose("greeter", Greeter()) as exposed, db.host_actors(Counter) as host:
+            greeter = db.service("greeter").client(Greeter, attempts=1)
+            assert await greeter.greet() == "hello"
+            old = db.service("greeter")._key_of(exposed.instance.id)
+            for count in range(1, 31):
+                assert (await greeter.greet(), await db.actor(Counter, "a").add()) == ("hello", count)
+                await asyncio.sleep(0.5)
+            for refused in (call(db, exposed), call(db, host), call(db, exposed, key=old)):
+                with pytest.raises(Unreachable, match="login"):
+                    await refused
+            site.hosts[0].crash()
+            await asyncio.sleep(60)
+            assert await greeter.greet() == "hello"
+
+
+@pytest.mark.parametrize("setting", [None, False, True])
+def test_an_upgraded_cluster_warns_until_its_operator_decides(secured, monkeypatch, caplog, setting):
+    def as_upgraded(server, info, describe=Server._describe_calls):
+        info.cluster_id = "0"
+        describe(server, info)
+
+    monkeypatch.setattr(Server, "_describe_calls", as_upgraded)
+
+    @secured(protect_calls=setting)
+    async def _(site):
+        await site.user("+@all ~* &*")
+        async with site.client() as db, db.expose("greeter", Greeter()) as exposed:
+            (result,) = await asyncio.gather(call(db, exposed), return_exceptions=True)
+            assert isinstance(result, Unreachable) if setting else result == b'"hello"'
+
+    assert ("protect_calls" in caplog.text) == (setting is None)
