@@ -10,6 +10,7 @@ import shutil
 import signal
 import socket
 import sys
+import threading
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -17,12 +18,17 @@ from typing import Any, Final
 
 from msgspec.msgpack import decode, encode
 
-from quorate.kernel.errors import Stopped
+from quorate.api.encryption import KeyRing
+from quorate.kernel import seconds
+from quorate.kernel.errors import Stopped, UsageError
 from quorate.server import BackupDuty, Backups, Node, outcome_of
+from quorate.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
 
 _SILENCE_S_MAX: Final = 300
+_CHECK_INTERVAL: Final = seconds(5)
+_CHECK_COUNT: Final = 4
 
 
 def send_message(writer: asyncio.StreamWriter, *fields: object) -> None:
@@ -43,7 +49,50 @@ async def take_backups(node: Node) -> None:
     if not node.config.audit:
         duty = BackupDuty(node.members, lambda: node.config.backups)
         await _clear(_test_directory(node, node.config.backups))  # after a crash
-        await duty.run(partial(_run_child, node, duty))
+        with closing(_Standby(node, duty)):
+            await duty.run(partial(_run_child, node, duty))
+
+
+class _Standby:
+    """Reports that this node could not continue the backups of another one, long before it has to."""
+
+    def __init__(self, node: Node, duty: BackupDuty) -> None:
+        self._node, self._duty, self._thread = node, duty, threading.Thread()
+        # The last result, and how often in a row it was found. A new keeper needs a moment to write its mark.
+        self._problem, self._count = "", 0
+        self._timer = node.env.background.every(node.env.clock, _CHECK_INTERVAL, self._begin, "check the repository")
+        node.on_info.append(self._describe)
+
+    def close(self) -> None:
+        self._timer.cancel()
+        self._node.on_info.remove(self._describe)
+
+    def _begin(self) -> None:
+        if not (settings := self._node.config.backups).repository:
+            self._note("")
+        elif self._thread.is_alive():
+            self._note(f"{settings.repository} does not answer")
+        else:  # not in a pool, because a hanging file system must not keep the node from stopping
+            self._thread = threading.Thread(target=self._check, args=(settings, self._duty.keeper), daemon=True)
+            self._thread.start()
+
+    def _check(self, settings: Backups, keeper: int) -> None:
+        problem, place = "", settings.repository
+        try:
+            KeyRing(settings.key)
+            if keeper and "://" not in place and not Path(place, "nodes", str(keeper)).exists():
+                problem = f"{place} is not shared with node {keeper}, so the backups would be lost with that machine"
+        except (UsageError, OSError) as cause:
+            problem = str(cause)
+        self._note(problem)
+
+    def _note(self, problem: str) -> None:
+        self._count, self._problem = 1 + self._count * (problem == self._problem), problem
+
+    def _describe(self, info: NodeInfo) -> None:
+        if self._problem and self._count >= _CHECK_COUNT:
+            info.backup_problems.append(f"node {info.node} could not take over: {self._problem}")
+            info.counters["backup_problems"] = len(info.backup_problems)
 
 
 def _test_directory(node: Node, settings: Backups) -> Path:

@@ -95,7 +95,7 @@ def _covering(timeline: "backups.Timeline", time_us: int) -> "backups.Timeline":
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:
     from quorate.api import backups, connect_sync
     from quorate.cli.sql_databases import opened, size_bytes
-    from quorate.sql.files import copy_database
+    from quorate.sql import copy_database
     from quorate.sqlcore import Layout
 
     start, progress = Layout(name).prefix, backups.Progress(partial(echo, err=True))

@@ -71,7 +71,8 @@ def status(access: Access) -> None:
             advice = "upgrade the programs, and set access.protect_calls = true"
             console.print(f"warning: the ports of RPC and actors are open; {advice}", highlight=False, soft_wrap=True)
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
-        for line in filter(None, (newest.get("backups"), *newest.get("backup_problems", ()))):
+        problems = dict.fromkeys(one for info in infos for one in info.get("backup_problems", ()))
+        for line in filter(None, (newest.get("backups"), *problems)):
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
         kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems")

@@ -44,6 +44,11 @@ class BackupDuty:
         self._own = self._context.env.node
         self._away_count = 0
 
+    @property
+    def keeper(self) -> int:
+        """The node that takes the backups, or 0."""
+        return _number(self._members, _KEEPER)
+
     async def run(self, work: Callable[[Backups], Awaitable[None]]) -> None:
         """Run `work` whenever this node is the keeper. It begins again if it returns, and elsewhere if it raises."""
         while True:
@@ -79,10 +84,10 @@ class BackupDuty:
         return bool(self._settings().repository) and self._own in first.configuration.voters and not first.is_witness
 
     def _is_due(self, settings: Backups) -> bool:
-        return self._is_able() and settings == self._settings() and _number(self._members, _KEEPER) == self._own
+        return self._is_able() and settings == self._settings() and self.keeper == self._own
 
     async def _look(self) -> None:
-        first, keeper = self._members.first, NodeId(_number(self._members, _KEEPER))
+        first, keeper = self._members.first, NodeId(self.keeper)
         is_there = self._is_able() if keeper == self._own else self._context.links.is_up(keeper)
         self._away_count = 0 if is_there and keeper in first.configuration.voters else self._away_count + 1
         if not keeper:
@@ -93,7 +98,7 @@ class BackupDuty:
             await self._free(keeper)
 
     async def _free(self, keeper: NodeId) -> None:
-        if _number(self._members, _KEEPER) == keeper:
+        if self.keeper == keeper:
             await self._members.run([b"DEL", _KEEPER])
 
     async def note(self, work: str, cause: str) -> None:

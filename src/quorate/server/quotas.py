@@ -16,7 +16,7 @@ from quorate.doors.access import Users
 from quorate.kernel.errors import Refused
 from quorate.server.config import DATABASE_COUNT
 from quorate.server.node import Node
-from quorate.store import Change, Gauge, NodeInfo, ReplyError, access
+from quorate.store import Change, NodeInfo, ReplyError, access
 
 _OF_DATABASE: Final = re.compile(rb"quorate:sql:\{([^}]+)\}:(?:head|page:00([0-9a-f]{8})[0-9a-f]+)")
 _OF_BUCKET: Final = re.compile(rb"quorate:objects:\{([^}]+)\}:")
@@ -29,7 +29,7 @@ class _Allowance:
 
     def __init__(self, prefixes: list[bytes], db_count: int, includes: Callable[[bytes], bool], rules: object) -> None:
         self.prefixes, self.rules, self.limit_bytes = prefixes, rules, 0
-        self.gauge = Gauge(((db, prefix) for db in range(db_count) for prefix in prefixes), includes)
+        self.gauge = access.Gauge(((db, prefix) for db in range(db_count) for prefix in prefixes), includes)
         # What this node has admitted during the previous sweep and the current one.
         self.admitted = deque([0, 0], 2)
         # The lowest size since the limit was set. A client declares its cleanups itself, so they need a bound too.
@@ -56,7 +56,7 @@ class QuotaGuard:
         self._databases: dict[str, int] = {}
         # By "bucket NAME" or "user NAME"; and their gauges by the length of a prefix and the prefix.
         self._allowances: dict[str, _Allowance] = {}
-        self._gauges: dict[int, dict[bytes, list[Gauge]]] = {}
+        self._gauges: dict[int, dict[bytes, list[access.Gauge]]] = {}
         self._sweeping: deque[_Allowance] = deque()
         users.on_change[self._configure] = node.on_missed[self._mark_all] = None
         node.on_look.append(self._look)

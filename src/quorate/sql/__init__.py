@@ -21,7 +21,7 @@ from quorate.sql.errors import (
     StatementTimeout,
     Warning,  # noqa: A004  (PEP 249 requires the name)
 )
-from quorate.sql.files import export_file, import_file
+from quorate.sql.files import copy_database, export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
 from quorate.sql.text import split_statements
@@ -56,6 +56,7 @@ __all__ = [
     "Warning",
     "apilevel",
     "connect",
+    "copy_database",
     "drop",
     "export_file",
     "import_file",

@@ -70,7 +70,6 @@ from quorate.store.reply import (
 from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state import eviction_settings as maxmemory
 from quorate.store.state import log_time, page_audit
-from quorate.store.state.gauge import Gauge
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
 from quorate.store.state.ordered_keys import Cursors, all_rows, keys_in_order, prefix_end
 from quorate.store.state.space import Change
@@ -105,7 +104,6 @@ __all__ = [
     "Coordinate",
     "Cursors",
     "FirstRelease",
-    "Gauge",
     "Glob",
     "Hold",
     "KeyValueStore",

@@ -46,7 +46,7 @@ class Versions(BlockIndex):
         return table_pages.StoredFile(self.head, self.page)
 
 
-@pytest.mark.parametrize("seed", search(range(96), quick_count=8))
+@pytest.mark.parametrize("seed", search(range(96), quick_count=4))
 def test_counts_equal_those_of_sqlite(seed, monkeypatch):
     rng, engine, versions = random.Random(seed), apsw.Connection(":memory:"), Versions()
     monkeypatch.setattr(table_pages, "_MEMORY_PAGE_COUNT_MAX", 50)

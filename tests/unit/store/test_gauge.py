@@ -6,8 +6,9 @@ import random
 import pytest
 
 from quorate.server import open_state
-from quorate.store import Command, Gauge, MemoryBase, keys_in_order
-from quorate.store.state import gauge as gauges
+from quorate.store import Command, MemoryBase, keys_in_order
+from quorate.store.access import Gauge
+from quorate.store.access import gauge as gauges
 from quorate.store.state.eviction_ledger import counted_bytes
 from tests.searches import search
 

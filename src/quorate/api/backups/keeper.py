@@ -67,6 +67,7 @@ class _Keeper:
         settings, cause = self._settings, ""
         try:
             repository = Repository(open_objects(settings.repository), KeyRing(settings.key))
+            repository.objects.create(f"nodes/{self.env.node}", b"")
             archiver = Archiver(self, repository, self._say, settings.seconds("keep"), on_outcome=self._note)
             every_s = settings.seconds("every")
             jobs = (

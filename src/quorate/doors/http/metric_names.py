@@ -63,7 +63,7 @@ NODE: Final = {
     "snapshot_received_bytes_total": "Bytes of snapshots received from peers.",
     "log_spool_bytes": "Compacted entries that are kept on disk for peers that are catching up.",
     "quota_used_percent": "How much of its quota the fullest bucket or user has.",
-    "backup_problems": "How many of these fail: archiving the log, backups, restore tests.",
+    "backup_problems": "How many of these fail: archiving the log, backups, restore tests, access to the repository.",
     "backup_time_seconds": "When the last backup ended, in seconds since 1970.",
     "backup_log_time_seconds": "Up to when the log is archived, in seconds since 1970; updated at least once a minute.",
     "restore_test_time_seconds": "When a restore test last succeeded, in seconds since 1970.",

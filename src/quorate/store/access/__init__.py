@@ -5,6 +5,7 @@ Replicas evaluate them for the calls of scripts. So a change to what an existing
 
 from quorate.store.access.additions import Addition, additions
 from quorate.store.access.classes import CLASS_NAMES, PORT_FLAGS, all_names, classes_of, name_of
+from quorate.store.access.gauge import Gauge
 from quorate.store.access.needs import LEVELS, WRAPPERS, Area, DeniedError, Guard, keyspace_of
 from quorate.store.access.scopes import SCRIPTS, confined
 from quorate.store.access.user import NO_PASSWORD, User
@@ -19,6 +20,7 @@ __all__ = [
     "Addition",
     "Area",
     "DeniedError",
+    "Gauge",
     "Guard",
     "User",
     "additions",
