@@ -41,8 +41,8 @@ def test_a_user_stays_within_its_quota_on_all_nodes_and_after_a_restart(secured,
                 await db.queue("mail").put("x" * 5_000)
         await eve("SET e:wide:1 1")
         assert "cannot be measured" in eve.error
-        for peer, line in ((eve, "DEL e:0 e:1"), (site.admin, "FLUSHALL")):
-            assert await peer(line) in (2, b"OK"), peer.error
+        for peer, line in ((eve, "DEL e:0 e:1"), (site.admin, "DEL e:2 e:3")):
+            assert await peer(line) == 2
             await asyncio.sleep(1)
             assert await eve("SET e:x", 2 * value) == b"OK"
 

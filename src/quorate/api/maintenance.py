@@ -17,7 +17,7 @@ from quorate.kernel.errors import Corrupt, ForeignData, QuorateError, StorageErr
 from quorate.protocols.leaderless import canonical
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, HardState
-from quorate.runtime import describe_encryption, lock_directory, read_identity, real_env, worker
+from quorate.runtime import lock_directory, read_identity, real_env, worker
 from quorate.server import (
     check_cells,
     decoded,
@@ -81,8 +81,6 @@ def examine(directory: Path, console: Console) -> bool:
     """Print the contents of a data directory without changing it; return whether it is undamaged."""
     from quorate.storage import inspect as inspect_log
 
-    if directory.is_dir():  # before the lock, so that it is also shown for a running node
-        console.print(f"disk encryption: {describe_encryption(directory)}", markup=False, soft_wrap=True)
     with owned(directory) as identity:
         console.print(f"node {identity['node']} of cluster {identity['cluster']!r}, format {identity['format']}")
         is_sound = True

@@ -23,12 +23,15 @@ def doctor(
 ) -> None:
     """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
     from quorate.api import connect, examine
+    from quorate.runtime import describe_encryption
 
     async def page_problems(name: str) -> list[str]:
         async with connect(f"quorate://{access.at}", **access.login) as db:
             return await db.ranges(name).check_pages()
 
     if directory is not None and keyspace is None:
+        if directory.is_dir():  # first, so that it is also shown for a running node
+            echo(f"disk encryption: {describe_encryption(directory)}")
         raise typer.Exit(0 if examine(directory, Console()) else 1)
     if directory is not None or keyspace is None:
         raise typer.BadParameter("give either a data directory or --keyspace")

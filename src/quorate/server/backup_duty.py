@@ -58,18 +58,25 @@ class BackupDuty:
             if not self._is_due(settings := self._settings()):
                 continue
             log.info("this node now takes the backups to %s", settings.repository)
-            try:
-                await self._keep(work, settings)
-            except (QuorateError, OSError) as cause:
-                await self.note("log", str(cause))
+            if failure := await self._keep(work, settings):
+                await self.note("log", failure)
                 with suppress(QuorateError):
                     await self._free(self._own)
                 for _ in range(round(_REST_S / _LOOK_S)):
                     if settings == self._settings():
                         await asyncio.sleep(_LOOK_S)
 
-    async def _keep(self, work: Callable[[Backups], Awaitable[None]], settings: Backups) -> None:
-        task = asyncio.ensure_future(work(settings))
+    async def _keep(self, work: Callable[[Backups], Awaitable[None]], settings: Backups) -> str:
+        """Run the work while it is due; return why it has failed, if it has."""
+
+        async def run() -> str:
+            try:
+                await work(settings)
+            except (QuorateError, OSError) as cause:
+                return str(cause) or repr(cause)
+            return ""
+
+        task = self._context.env.background.spawn(run(), "take backups")
         try:
             while self._is_due(settings):
                 await asyncio.wait([task], timeout=_LOOK_S)
@@ -78,6 +85,7 @@ class BackupDuty:
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+        return ""
 
     def _is_able(self) -> bool:
         first = self._members.first

@@ -21,7 +21,7 @@ _TABLE_LEAF: Final = 13
 _FIXED_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 _ENCODINGS: Final = {2: "utf-16-le", 3: "utf-16-be"}
 _MEMORY_PAGE_COUNT_MAX: Final = 1_000
-_QUOTED: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|/\*.*?\*/|--[^\n]*""", re.DOTALL)
+_QUOTED: Final = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|/\*.*?(?:\*/|\Z)|--[^\n]*""", re.DOTALL)
 _PRIMARY_KEY: Final = re.compile(r"PRIMARY\s+KEY\s*\(([^)]*)", re.IGNORECASE)
 
 

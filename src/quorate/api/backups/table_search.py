@@ -25,6 +25,7 @@ from quorate.storage import LMDBBase
 from quorate.store import Command, KeyValueStore
 
 _REPLAY_BYTES: Final = 32 << 20
+_HEAD: Final = re.compile(rb"quorate:sql:\{([\w.@+\x80-\xff-]{1,200})\}:head")
 _UNREADABLE: Final = (LookupError, ValueError, struct.error, Refused)
 
 _Get = Callable[[bytes], bytes | None]
@@ -74,8 +75,6 @@ class TableSearch:
         self.found_count = 0
         self._timeline, self._table, self._since_us, self._show = timeline, table, since_us, show
         self._prefix = sqlcore.Layout(database).prefix if database else sqlcore.PREFIX
-        name = re.escape(database.encode()) or rb"[\w.@+\x80-\xff-]{1,200}"
-        self._heads = re.compile(rb"quorate:sql:\{(%b)\}:head" % name)
 
     async def run(self, warn: Callable[[str], None]) -> None:
         """Search all parts, and warn of the gaps in their logs."""
@@ -93,7 +92,7 @@ class TableSearch:
             reached[image.part] = image
             if not is_group(image.part):
                 self._search_ranges(image, backup.cluster.layout.keyspaces[image.part.partition(".")[2]].prefix)
-            elif any(self._heads.search(data) for _time, _key, data in self._rows(image)):
+            elif any(any(self._names(data)) for _time, _key, data in self._rows(image)):
                 with TemporaryDirectory() as scratch, closing(LMDBBase(Path(scratch), worker("restore"))) as base:
                     start = Point(backup, before_entry=(image.part, image.position + 1))
                     await self._search_group(image, await timeline.load_group(start, image, base))
@@ -106,12 +105,13 @@ class TableSearch:
         return ((time_us, key, data or b"") for _, (key, time_us, data) in repository.rows(shown, image.position))
 
     def _names(self, data: bytes) -> Iterator[str]:
-        for name in dict.fromkeys(self._heads.findall(data)):
+        for name in dict.fromkeys(_HEAD.findall(data)):
             try:
-                sqlcore.Layout(name.decode(errors="replace"))
+                layout = sqlcore.Layout(name.decode(errors="replace"))
             except UsageError:  # a value that only looks like a head
                 continue
-            yield name.decode()
+            if layout.prefix.startswith(self._prefix):
+                yield name.decode()
 
     def _report(self, time_us: int, place: str, facts: str) -> None:
         if facts and time_us >= self._since_us:
@@ -152,7 +152,7 @@ class TableSearch:
         for time_us, own_key, stored in chain(saved, self._rows(image)):
             # A database that has moved into the keyspace by its prefix is stored without that.
             key = own_key if own_key.startswith(sqlcore.PREFIX) else prefix.encode() + own_key
-            if time_us and self._heads.fullmatch(key):
+            if time_us and _HEAD.fullmatch(key):
                 heads[time_us.to_bytes(8) + key] = stored[1:]  # the first byte is the type
             elif stored and key.startswith(self._prefix):
                 values[key] = stored[1:]
