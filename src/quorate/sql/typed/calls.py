@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.local_times import ZONE, local_call
+from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
 from quorate.sql.typed.overloads import choose
 from quorate.sql.typed.scopes import Scope
@@ -50,6 +50,8 @@ def resolved(name: str, arguments: Sequence[Value]) -> tuple[Signature, list[Val
     """Return the form for a call, the arguments with the types that it takes, and its result."""
     if (choice := choose(name, tuple([one.type.name for one in arguments]))) is None:
         raise _missing(name, arguments)
+    if ZONE.get() and any(texts := [printed(name, choice.result, one.sql, one.type) for one in arguments]):
+        return resolved(name, [Value(*text) if text else one for one, text in zip(arguments, texts, strict=True)])
     pairs = zip(arguments, choice.arguments, strict=True)
     return choice.signature, [coerced(one, SqlType(kind), "assignment") for one, kind in pairs], choice.result
 
@@ -125,9 +127,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
-        value = Value(
-            f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC
-        )
+        value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
     else:
         value = applied(name, arguments)
         value = _in_select_list(value, name, scope) if role_of(name) == "set" else value

@@ -5,10 +5,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from quorate.sql.typed.syntax import literal
+from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore.values import library
 from quorate.sqlcore.values.signatures import SIGNATURES, Signature
-from quorate.sqlcore.values.types import SqlType
+from quorate.sqlcore.values.types import TEXT, SqlType
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""
@@ -32,16 +32,34 @@ def local_cast(template: str, source: SqlType, target: SqlType) -> str:
         return template.format(f"pg_zone_shift({{0}}, {zone}, 1)")
     if after == _INSTANT and before in ("timestamp", "date"):
         return f"pg_zone_shift({template}, {zone}, 0)"
-    if target.name == _INSTANT and before in ("unknown", "text"):
-        return template.format(f"pg_zone_read({{0}}, {zone})")
-    if source.name == _INSTANT and after == "text":
-        return str(library.cast_template(SqlType("text"), target, "explicit")).format(f"pg_zone_show({{0}}, {zone})")
+    if after == _INSTANT and before in ("unknown", "text"):
+        text = _text_like(target)
+        return _cast(text, target).format(f"pg_zone_read({_cast(source, text)}, {zone})")
+    if before == _INSTANT and after == "text":
+        return _cast(_text_like(source), target).format(f"pg_zone_show({{0}}, {zone})")
     return template
+
+
+def _cast(source: SqlType, target: SqlType) -> str:
+    return str(library.cast_template(source, target, "explicit"))
+
+
+def _text_like(kind: SqlType) -> SqlType:
+    return TEXT.array if kind.is_array else TEXT
+
+
+def printed(function: str, result: str, sql: str, kind: SqlType) -> tuple[str, SqlType] | None:
+    """Return an argument as text, if it is a time that a function would print in UTC."""
+    if kind.element.name != _INSTANT or result not in ("text", "json", "jsonb") or function in ("to_char", "pg_typeof"):
+        return None
+    return f"pg_zone_show({sql}, {ZONE.get()}, {result != 'text':d})", _text_like(kind)
 
 
 def local_call(name: str, form: Signature, texts: list[str]) -> str | None:
     """Return a call whose result depends on the zone; None for any other."""
     zone, kinds = ZONE.get(), form.arguments
+    if (name, *kinds[:1]) in (("generate_series", _INSTANT), ("to_timestamp", "text")):
+        raise unsupported(f"{name}({', '.join(kinds)}) in the time zone {zone}", "use CAST(… AS timestamp)")
     if _INSTANT not in kinds:
         is_made = (name, len(texts)) == ("make_timestamptz", 6)
         return form.template.format(all=", ".join([*texts, zone])) if is_made else None

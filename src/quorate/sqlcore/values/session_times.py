@@ -1,32 +1,43 @@
 """What the compiler calls for a connection whose time zone is not UTC."""
 
-import re
+import json
+from collections.abc import Callable
+from typing import Any
 
 from quorate.sqlcore.values import times
 from quorate.sqlcore.values.intervals import Interval, read_interval
 from quorate.sqlcore.values.signatures import function
 
 
+def _each(text: str, convert: Callable[[str], str]) -> str:
+    """Convert a value, or each element of an array."""
+
+    def converted(item: Any) -> Any:
+        return list(map(converted, item)) if isinstance(item, list) else item if item is None else convert(item)
+
+    return json.dumps(converted(json.loads(text)), separators=(",", ":")) if text.startswith("[") else convert(text)
+
+
 @function()
 def _zone_shift(text: str, zone: str, is_instant: int) -> str:
-    """Convert a time, or those of an array, from UTC to the zone or back."""
-    convert = times._local_time if is_instant else times._universal_time
-    return re.sub(r"\d[-\d :.]+", lambda found: convert(zone, found[0]), text)
+    """Convert from UTC to the zone, or back."""
+    return _each(text, lambda one: (times._local_time if is_instant else times._universal_time)(zone, one))
 
 
 @function()
 def _zone_read(text: str, zone: str) -> str:
-    return str(times._parser("timestamptz", zone)(text))
+    return _each(text, times._parser("timestamptz", zone))
 
 
 @function()
-def _zone_show(text: str, zone: str) -> str:
-    if text in times.INFINITIES:
-        return text
-    local = times._local_time(zone, text)
-    offset = times.read_moment(local) - times.read_moment(text)
-    digits = str(abs(offset)).zfill(8).removesuffix(":00").removesuffix(":00")
-    return f"{times._show(local)}{'-' if offset.days < 0 else '+'}{digits}"
+def _zone_show(text: str, zone: str, is_json: int = 0) -> str:
+    def shown(instant: str) -> str:
+        local = times._local_time(zone, instant)
+        offset = times.read_moment(local) - times.read_moment(instant)
+        full = times._show(local) + ("-" if offset.days < 0 else "+") + str(abs(offset)).zfill(8).removesuffix(":00")
+        return full.replace(" ", "T") if is_json else full.removesuffix(":00")
+
+    return _each(text, times._if_finite(shown))
 
 
 @function()
