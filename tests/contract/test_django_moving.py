@@ -53,7 +53,14 @@ def project(tmp_path):
     return Project(directory, "settings", f"quorate:///app?directory={tmp_path}/data", tmp_path)
 
 
-@pytest.mark.parametrize("variables", [{}, pytest.param({"LOCAL_TIMES": "1"}, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {},
+        pytest.param({"LOCAL_TIMES": "1"}, marks=pytest.mark.soak),
+        pytest.param({"DATABASE_ZONE": "Asia/Tokyo"}, marks=pytest.mark.soak),
+    ],
+)
 def test_old_tables_work_and_one_command_upgrades_them(project, variables):
     project.environment |= {"PROBE_ENGINE": "quorate.django.db", **variables}
     row = project.shell(FILL).replace("'b': [1], 'a': None", "'a': None, 'b': [1]")
@@ -68,7 +75,15 @@ def test_old_tables_work_and_one_command_upgrades_them(project, variables):
 def test_check_lists_what_is_not_supported(project):
     found = re.findall(r".*\(quorate\..*", project.run("check", "--database=default", status=1))
 
-    expected = ["Guest.*sv-x-icu", "days.*daterange", "extras.*hstore", "py:16.*CAST", "0001.*stored", "0001.*postgis"]
+    expected = [
+        "Guest.*sv-x-icu",
+        "days.*daterange",
+        "extras.*hstore",
+        "py:16.*CAST",
+        "py:17.*vendor",
+        "0001.*stored",
+        "0001.*postgis",
+    ]
     assert len(found) == len(expected), found
     assert all(map(re.search, expected, found)), found
 

@@ -26,7 +26,11 @@ from quorate.django.locations import _is_testing
 from quorate.sql.dbapi.statements import statements_in, words_of
 from quorate.sql.typed.syntax import Reader, unsupported
 
-_RAW_CALL: Final = re.compile(rb"\.(?:execute|executemany|raw|callproc)\(")
+_VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
+_VENDOR_HINT: Final = (
+    'Set OPTIONS["vendor"] of the database to "postgresql" to run that, or to "sqlite" to accept this.'
+)
+_NOTABLE: Final = re.compile(rb"\.vendor|\.(?:execute|executemany|raw|callproc)\(")
 _VERBS: Final = re.compile(r"select|with|insert|update|delete|merge|create|alter|listen|notify|copy|lock|call|do|grant")
 _NEEDED_BY_TABLES: Final = re.compile(r"create\s+(?:collation|type|sequence)", re.IGNORECASE)
 # Not supported, a syntax error, and an unknown function or operator. Other errors may be those of the empty store.
@@ -77,10 +81,23 @@ class _Trial:
             if key not in loader.applied_migrations and router.allow_migrate(connection.alias, key[0]):
                 with self._reporting(".".join(key), "W001"):
                     self._run("\n".join(self._statements_of(operation)))
-        for place, text in _raw_statements():
-            with self._reporting(place, "W002"):
-                self._run(re.sub(r"%%|%(?:\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "NULL", text))
+        for path in _own_modules():
+            with contextlib.suppress(OSError, SyntaxError, ValueError):
+                for node in ast.walk(ast.parse(source if _NOTABLE.search(source := path.read_bytes()) else "")):
+                    if isinstance(node, ast.Call | ast.Attribute):
+                        self._check_code(node, f"{path}:{node.lineno}")
         return self._found
+
+    def _check_code(self, node: ast.expr, place: str) -> None:
+        with self._reporting(place, "W002"):
+            match node:
+                case ast.Call(ast.Attribute(attr="callproc")):
+                    raise unsupported("a stored procedure")
+                case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
+                    self._run(re.sub(r"%%|%(?:\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "NULL", text))
+                case ast.Attribute(owner, "vendor") if re.search(r"conn|\bdb$", ast.unparse(owner)):
+                    if "vendor" not in self._connection.settings_dict["OPTIONS"]:
+                        self._found.append(checks.Warning(_VENDOR, _VENDOR_HINT, place, "quorate.W004"))
 
     @contextlib.contextmanager
     def _reporting(self, place: object, code: str) -> Iterator[None]:
@@ -150,23 +167,18 @@ def _flat(operations: Iterable[Any]) -> Iterator[Any]:
         yield from _flat(one.database_operations) if isinstance(one, migrations.SeparateDatabaseAndState) else [one]
 
 
-def _raw_statements() -> Iterator[tuple[str, str]]:
-    """Yield the place and the text of each literal statement in the project's own apps."""
-    folders = [Path(app.path) for app in apps.get_app_configs() if not app.name.startswith(("django.", "quorate."))]
-    own = (one for one in folders if not {"site-packages", "dist-packages"} & {*one.parts})
-    for path in sorted({path for folder in own for path in _modules_in(folder)}):
-        with contextlib.suppress(OSError, SyntaxError, ValueError):
-            for node in ast.walk(ast.parse(source if _RAW_CALL.search(source := path.read_bytes()) else "")):
-                match node:
-                    case ast.Call(ast.Attribute(attr="callproc")):
-                        yield f"{path}:{node.lineno}", "CALL procedure()"
-                    case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
-                        yield f"{path}:{node.lineno}", text
+def _own_modules() -> list[Path]:
+    """Return the files of the project's own apps, and the migrations of installed ones."""
+    found: set[Path] = set()
+    for app in apps.get_app_configs():
+        if not app.name.startswith(("django.", "quorate.")):
+            is_installed = {"site-packages", "dist-packages"} & {*Path(app.path).parts}
+            found.update(_modules_in(Path(app.path, "migrations" if is_installed else "")))
+    return sorted(found)
 
 
 def _modules_in(package: Path) -> Iterator[Path]:
     yield from package.glob("*.py")
     yield from package.glob("management/commands/*.py")
     for inner in package.glob("*/__init__.py"):
-        if inner.parent.name != "migrations":
-            yield from _modules_in(inner.parent)
+        yield from _modules_in(inner.parent)

@@ -106,7 +106,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
                 self.execute(f"DROP {kind} IF EXISTS {self.quote_name(name)}", None)
             super()._remake_table(model, create_field, delete_field, alter_fields)
             for _, _, text in kept:
-                if _REMOVED not in text:
+                if _REMOVED not in text and not any(_ends_index(*pair, text) for pair in alter_fields or ()):
                     self.execute(text, None)
 
     def _rename(self, model: Any, renames: dict[str, str]) -> None:
@@ -130,6 +130,12 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             if not name.startswith(deferred_keys.TABLE)
             and (kind != "index" or (owner.lower() == table and name not in known and not _AUTOMATIC.fullmatch(text)))
         ]
+
+
+def _ends_index(old: Any, new: Any, text: str) -> bool:
+    """Return whether a field gives up an index. As on PostgreSQL, the name of that index does not matter."""
+    found = re.fullmatch(rf'CREATE (UNIQUE )?INDEX [^(]+\("?{re.escape(new.column)}"?\)', text)
+    return bool(found and (old.unique and not new.unique if found[1] else old.db_index and not new.db_index))
 
 
 def _with_equal_nulls(fields: Any, expressions: Any) -> Any:

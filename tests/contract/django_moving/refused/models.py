@@ -14,3 +14,4 @@ class Guest(models.Model):
 def report(cursor):
     cursor.execute("SELECT date_trunc('day', at), price * %s FROM shop_order WHERE id = %s", [2, 1])
     cursor.execute("SELECT at::date FROM shop_order")
+    return cursor.db.vendor == "postgresql"

@@ -50,6 +50,12 @@ class Answers(Migrating):
             )
             text = "SELECT extract(epoch FROM at), to_char(at, 'HH24') FROM shop_item WHERE at = '2024-03-31 00:30'"
             self.assertEqual(sql(text), [(1_711_841_400, "00")])
+            text = "SELECT concat(at, ''), jsonb_agg(at), CAST(CAST(%s AS timestamptz[]) AS text) FROM shop_item GROUP BY 1"
+            self.assertEqual(
+                sql(text, ["2024-07-01", None]),
+                [("2024-03-31 00:30:00+01", '["2024-03-31T00:30:00+01:00"]', '{"2024-07-01 00:00:00+02",NULL}')],
+            )
+            self.assertRaisesMessage(DatabaseError, "Europe/Berlin", sql, "SELECT to_timestamp('2024', 'YYYY')")
         self.assertEqual(items.get().at, datetime(2024, 3, 30, 23, 30, tzinfo=UTC))
 
     def test_the_order_of_bytes_is_an_option(self):
