@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from quorate.sql import Connection, Script, Shell
 
 _ARGUMENT = "the argument"
+_ONLY_ONE = "give only one of these: statements, --import, --export, --mirror, --upgrade, --activity, --end"
 _Show = Callable[[Any], None]
 _Name = Annotated[
     str, typer.Argument(metavar="NAME", help="A database, its URL, or a keyspace in ranges with its tables.")
@@ -44,6 +45,9 @@ _Activity = Annotated[
 _Dialect = Annotated[
     Literal["sqlite", "postgresql"] | None, typer.Option(help="Default: postgresql for a database of SQL format 2.")
 ]
+_Table = Annotated[str, typer.Option(help="The table for a CSV file. Default: the name of the file.")]
+_Decimal = Annotated[Literal[".", ","] | None, typer.Option(help="The decimal mark, if a CSV file does not show it.")]
+_Dates = Annotated[Literal["dmy", "mdy"] | None, typer.Option(help="The order in dates, if it does not show that.")]
 
 
 @for_clients
@@ -55,9 +59,12 @@ def sql(
     dialect: _Dialect = None,
     batch: _Batch = 0,
     place: _Place = None,
-    source: Annotated[str | None, typer.Option("--import", help="Copy from an SQLite file or postgresql://…")] = None,
+    source: Annotated[str | None, typer.Option("--import", help="An SQLite or CSV file, or postgresql://…")] = None,
     target: Annotated[str | None, typer.Option("--export", help="Copy into an SQLite file or postgresql://…")] = None,
     partial: Annotated[bool, typer.Option("--partial", help="With PostgreSQL: omit what cannot be copied.")] = False,
+    table: _Table = "",
+    decimal: _Decimal = None,
+    dates: _Dates = None,
     mirror: Annotated[Path | None, typer.Option(help="Keep this SQLite file current, for reports.")] = None,
     once: Annotated[bool, typer.Option("--once", help="Update the mirror once, and exit.")] = False,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the tables or the file that exist.")] = False,
@@ -71,19 +78,18 @@ def sql(
     from quorate.api import connect_sync
     from quorate.cli.sql_activity import show_or_end
     from quorate.cli.sql_copies import copy_postgresql, is_postgresql, keep_mirror
-    from quorate.cli.sql_databases import copy_file, is_in_ranges, opener, upgrade_database
+    from quorate.cli.sql_databases import copy_csv, copy_file, is_in_ranges, opener, upgrade_database
     from quorate.sql import Script, connect
 
     copies = [str(one) for one in (source, target, mirror) if one is not None]
     is_server, imports = is_postgresql(source or target or ""), source is not None
-    if len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1:
-        raise UsageError(
-            "give only one of these: statements, --import, --export, --mirror, --upgrade, --activity, --end"
-        )
+    is_csv = imports and not is_server and (table or copies[0].lower().endswith((".csv", ".tsv")))
     for is_wrong, text in (
+        (len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1, _ONLY_ONE),
         (encrypt and (target is None or is_server), "--encrypt needs --export to a file"),
         (replace and not copies, "--replace needs --import or --export, or --mirror"),
         (partial and not is_server, "--partial needs --import or --export with a URL of PostgreSQL"),
+        ((table or decimal or dates) and not is_csv, "--table, --decimal and --dates need --import with a CSV file"),
         (once and mirror is None, "--once needs --mirror"),
         (not keyspace and not activity, "give the NAME of a database; `quorate sql --activity` lists them"),
     ):
@@ -107,6 +113,8 @@ def sql(
             keep_mirror(open_, mirror, replace=replace, is_once=once)
         elif is_server:
             copy_postgresql(open_, copies[0], imports=imports, replace=replace, is_partial=partial)
+        elif is_csv:
+            copy_csv(open_, Path(copies[0]), table, replace=replace, decimal=decimal or "", dates=dates or "")
         elif copies:
             copy_file(open_, Path(copies[0]), imports=imports, replace=replace, key=backup_key, encrypts=encrypt)
         else:

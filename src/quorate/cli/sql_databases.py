@@ -108,6 +108,15 @@ def upgrade_database(database: sql.Database) -> None:
         )
 
 
+def copy_csv(open_: Opener, path: Path, table: str, **options: Any) -> None:
+    """Import a CSV file into a table, by default one with the name of the file."""
+    from quorate.sql.csv_import import import_csv
+
+    table = table or path.stem.lower()
+    count = import_csv(in_dialect(open_, None), path, table, report=echo, **options)
+    echo(f"copied {count:,} row{'s' * (count != 1)} from {path} into the table {table}")
+
+
 def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
     """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
     database = for_copy(open_, must_exist=not imports)
