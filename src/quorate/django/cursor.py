@@ -1,6 +1,5 @@
 """The cursor of `quorate.django`, which takes statements and values as Django passes them to psycopg."""
 
-import functools
 import math
 import re
 import sys
@@ -52,7 +51,7 @@ def _with_question_marks(query: str, *, has_operators: bool) -> tuple[str, list[
 
 
 def _as_written(value: Any) -> Any:
-    """Django has psycopg write numbers into the statement, so PostgreSQL takes 1.5 for a decimal and 4 for an integer."""
+    """Django's psycopg writes numbers into the text, so PostgreSQL takes 1.5 for a decimal and 4 for an integer."""
     if isinstance(value, float) and math.isfinite(value):
         return Decimal(float.__repr__(value))
     return int(value) if isinstance(value, Decimal) and value.as_tuple().exponent == 0 else value
@@ -74,6 +73,14 @@ def _shown(zone: tzinfo, label: tzinfo | None, value: Any) -> Any:
 class OrmCursor(dbapi.Cursor):
     """Without autocommit, it begins a transaction before queries and savepoints too, where `sqlite3` begins none."""
 
+    # The last statement and its parameters, as Django gave them.
+    last: tuple[str, Any] | None = None
+
+    @property
+    def closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._closed
+
     def show_times_in(self, zone: tzinfo, *, are_aware: bool) -> None:
         """Convert the times of results, which are otherwise in UTC."""
         self.row_factory = lambda _, row: _shown(zone, zone if are_aware else None, row)
@@ -83,12 +90,22 @@ class OrmCursor(dbapi.Cursor):
         connection: Any = self.connection
         if not isinstance(query, str):  # composed with `psycopg.sql`
             query = query.as_string(None) if hasattr(query, "as_string") else str(query)  # type: ignore[unreachable]
-        if connection.isolation_level is not None and not connection.in_transaction and _frameworks.needs_transaction(query):
+        if (
+            connection.isolation_level is not None
+            and not connection.in_transaction
+            and _frameworks.needs_transaction(query)
+        ):
             connection._begin_for_caller("BEGIN")
+        self.last = query, params
         if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
             query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
         is_generated, verb = _is_from_orm(), next(words_of(query), "")
-        if params is not None and "%" in query and not is_generated and (verb in _WITHOUT_PARAMETERS or _is_script(query)):
+        if (
+            params is not None
+            and "%" in query
+            and not is_generated
+            and (verb in _WITHOUT_PARAMETERS or _is_script(query))
+        ):
             query, params = with_values(query, params), None
         if params is not None:
             query, names = _with_question_marks(query, has_operators=is_generated or "%s" in query)

@@ -39,7 +39,7 @@ class DatabaseOperations(PostgresOperations):
     def last_executed_query(self, cursor: Any, sql: str, params: Any) -> str:
         """Return a statement for the log, also one that has failed because of its parameters."""
         try:
-            return with_values(sql, params)
+            return with_values(*(getattr(cursor, "last", None) or (sql, params)))
         except (sqlite3.Error, LookupError, TypeError, ValueError):
             return sql
 

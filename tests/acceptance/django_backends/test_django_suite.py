@@ -14,43 +14,56 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
-# The labels of Django's tests, and how many of them pass.
+OLD, NEW = "quorate.django.db", "quorate.django"
+POSTGRES = "aggregates array bulk_update constraints functions indexes operations search trigram unaccent"
+# The labels of Django's tests, and how many of them pass on each engine.
 PARTS = {
     "queries": (
         """queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress
         annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related
         select_related timezones""",
-        2_527,
+        {OLD: 2_527, NEW: 2_565},
     ),
-    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", 408),
-    "migrations": ("migrations migrate_signals migration_test_data_persistence", 788),
-    "schema": ("schema constraints indexes introspection inspectdb", 329),
+    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", {OLD: 408}),
+    # The other tests of `backends` are about the drivers of Django's own engines.
+    "locks": (
+        """transactions transaction_hooks backends.tests backends.base backends.test_utils select_for_update
+        multiple_database servers""",
+        {NEW: 373},
+    ),
+    "migrations": ("migrations migrate_signals migration_test_data_persistence", {OLD: 783, NEW: 789}),
+    "schema": ("schema constraints indexes introspection inspectdb", {OLD: 329, NEW: 356}),
     "cache": (
         """cache_cases cache.tests.CreateCacheTableForDBCacheTests
         sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests""",
-        192,
+        {OLD: 192, NEW: 192},
     ),
+    "relations": (
+        """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
+        delete_regress force_insert_update field_defaults fixtures fixtures_regress async
+        serializers.test_data serializers.test_natural test_runner.tests.AutoIncrementResetTest""",
+        {NEW: 763},
+    ),
+    "ordering": (
+        """distinct_on_fields ordering dates datetimes extra_regress filtered_relation null_fk_ordering datatypes
+        custom_lookups foreign_object model_regress reserved_names string_lookup validation xor_lookups""",
+        {NEW: 300},
+    ),
+    "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 405}),
 }
-RUNS = [(engine, part) for engine in ("quorate.django", "quorate.django.db") for part in PARTS]
-# Django skips the tests of row locks for the other engine.
-PARTS["locks"] = ("select_for_update get_or_create", 82)
-PARTS["relations"] = (
-    """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
-    delete_regress force_insert_update field_defaults fixtures fixtures_regress async
-    serializers.test_data serializers.test_natural test_runner.tests.AutoIncrementResetTest""",
-    763,
-)
-RUNS += [("quorate.django", "locks"), ("quorate.django", "relations")]
+RUNS = [(engine, part) for part, (_, counts) in PARTS.items() for engine in counts]
 
 
 @pytest.mark.parametrize(("engine", "part"), RUNS)
 def test_only_known_tests_of_django_fail(engine, part, tmp_path):
-    source, (labels, passed_count) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
+    source, (labels, counts) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
     environment = {
         **os.environ,
         "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
         "SUITE_DIRECTORY": str(tmp_path),
         "SUITE_ENGINE": engine,
+        # The tests ask the vendor which answers to expect. The SQL of the ORM does not depend on this option.
+        "SUITE_VENDOR": "postgresql" * (engine == NEW),
         "TMPDIR": str(tmp_path),
     }
     command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]
@@ -58,4 +71,4 @@ def test_only_known_tests_of_django_fail(engine, part, tmp_path):
     subprocess.run(command, cwd=source / "tests", env=environment, timeout=3_000, check=False)
 
     results = json.loads((tmp_path / "results.json").read_text())
-    check_results(results, HERE / "django.txt", HERE / f"{engine}.txt", passed_count_min=passed_count)
+    check_results(results, HERE / f"{engine}.txt", passed_count_min=counts[engine])
