@@ -47,7 +47,9 @@ def _entered(block: Any) -> Iterator[None]:
     handler, attempt, wrapper = _handler.get(), attempts.uncommitted(), transaction.get_connection(block.using)
     with contextlib.ExitStack() as joined:
         ending = None
-        is_outermost = isinstance(wrapper, DatabaseWrapper) and not wrapper.in_atomic_block
+        is_outermost = (
+            isinstance(wrapper, DatabaseWrapper) and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
+        )
         if handler and attempt and block in handler[0] and is_outermost:
             try:
                 joined.enter_context(_connection_on(attempt, wrapper))
@@ -77,13 +79,19 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
             attempt.tx._after_commit += (functools.partial(_run_hooks, wrapper.alias, hooks),)
 
     own = {name: getattr(wrapper, name) for name in _OWN_STATE}
+    name = (wrapper, wrapper.settings_dict["NAME"])  # `connect` also prepares the wrapper, of which each thread has one
     wrapper.run_and_clear_commit_hooks = pass_on_hooks
     try:
         with _joined_sources.joining(attempt), wrapper.wrap_database_errors:
-            wrapper.connect()
+            if kept := _joined_sources.reuse(attempt, name):
+                (wrapper.connection, wrapper.close_at), wrapper.closed_in_transaction = kept, False
+                wrapper.autocommit = True
+            else:
+                wrapper.connect()
         connection = wrapper.connection
         try:
             yield
+            _joined_sources.keep(attempt, name, connection, wrapper.close_at)
         finally:
             if connection.in_transaction:  # it was closed inside the block, which must undo its rows
                 connection.rollback()

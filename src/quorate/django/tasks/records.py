@@ -95,9 +95,10 @@ def _to_datetime(seconds: float | None) -> datetime | None:
 def to_result(progress: Progress, status: str, backend: str) -> Any:
     """Return a `TaskResult`."""
     call = decode(progress.call, Call, "the arguments of the task")
-    task = find_task(call.path).using(
-        priority=call.priority, queue_name=call.queue_name, run_after=_to_datetime(call.run_after), backend=backend
-    )
+    task = find_task(call.path)
+    options = {"priority": call.priority, "queue_name": call.queue_name, "run_after": _to_datetime(call.run_after)}
+    if task.backend != backend or any(getattr(task, name) != value for name, value in options.items()):
+        task = task.using(**options, backend=backend)
     result = base.TaskResult(
         task=task,
         id=call.id,

@@ -1,6 +1,7 @@
 """Commits the rows of a transaction with row locks together with a job, a step, an event or `db.transaction()`."""
 
 import sqlite3
+import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -52,7 +53,11 @@ class RowParticipant:
         self._make: Callable[[], Commit] | None = None
         self._version: Commit | None = None
         self._attempt_count = 0
-        weakref.finalize(self, driver.abandon, OVER).atexit = False
+        self._finalizer = weakref.finalize(self, driver.abandon, OVER)
+        self._finalizer.atexit = False
+        # Called after the commit. From then on another transaction may have the driver.
+        self.pass_on: Callable[[], None] | None = None
+        self._finishing = threading.Lock()
         driver.clock.may_hide_deadlock = partial(_is_out_of_order, self._outer, self._store)
 
     def has_raised(self, error: BaseException) -> bool:
@@ -128,6 +133,14 @@ class RowParticipant:
 
     def finish(self, *, is_applied: bool) -> None:
         """Release the locks."""
+        with self._finishing:
+            if self._finalizer.alive:
+                self._release(is_applied=is_applied)
+                if is_applied and self.pass_on is not None:
+                    self._finalizer.detach()
+                    self.pass_on()
+
+    def _release(self, *, is_applied: bool) -> None:
         session, version, self._version = self._driver.space.session, self._version, None
         self._part = self._make = None
         head = version.head if version is not None and is_applied else None

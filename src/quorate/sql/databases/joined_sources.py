@@ -2,13 +2,17 @@
 
 import contextlib
 import contextvars
+import itertools
+import time
 import weakref
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import attempts
+from quorate.sql.concurrent.participant import RowParticipant
+from quorate.sql.databases.joined_connection import JoinedDatabase
 from quorate.sql.databases.sessions import Runner
 
 joined_attempt: Final[contextvars.ContextVar[attempts.WorkAttempt | None]] = contextvars.ContextVar(
@@ -52,3 +56,43 @@ def check_cluster(attempt: attempts.WorkAttempt, own_runner: Runner, db: Databas
             "the database cannot commit with this handler, because it is in another cluster; if it is not, give both "
             "the same addresses"
         )
+
+
+def _kept(attempt: attempts.WorkAttempt, name: object) -> list[tuple[JoinedDatabase, float | None]]:
+    assert attempt.tx.db is not None, "a worker has a client"
+    kept: list[Any] = attempt.tx.db.extensions.setdefault("kept connections", {}).setdefault(name, [])
+    return kept
+
+
+def keep(attempt: attempts.WorkAttempt, name: object, connection: JoinedDatabase, until: float | None) -> None:
+    """Keep a connection after the commit, until a monotonic time. Opening one costs more than a short handler."""
+    kept, owner = _kept(attempt, name), connection._owner
+
+    def pass_on() -> None:
+        if next(owner.numbers) == 2:  # any other connection of this transaction must stay unusable
+            owner.numbers = itertools.count(2)
+            kept.append((connection, until))
+
+    participant = attempt.tx.participants.get(owner._file.session.store)
+    if isinstance(participant, RowParticipant) and (until is None or time.monotonic() < until):
+        participant.pass_on = pass_on
+
+
+def reuse(attempt: attempts.WorkAttempt, name: object) -> tuple[JoinedDatabase, float | None] | None:
+    """Move a connection that was kept to the transaction of an attempt, and return it with its time."""
+    try:
+        connection, until = _kept(attempt, name).pop()
+    except IndexError:
+        return None
+    owner, driver, store = connection._owner, connection._driver, connection._file.session.store
+    assert driver is not None, "it has a level"
+    if store in attempt.tx.participants or (until is not None and time.monotonic() >= until):
+        return None
+    with owner._using():
+        driver.space.pending.clear()
+        driver._end()
+        driver._begin()
+    if keyspace := store.pages.keys.name:
+        attempt.tx.tx_in(keyspace)
+    attempt.tx.enlist(store, RowParticipant(owner, driver, owner.finish_rows, attempt.tx))
+    return connection, until

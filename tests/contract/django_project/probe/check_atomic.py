@@ -3,6 +3,7 @@ import dataclasses
 import functools
 import queue
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from decimal import Decimal
 from unittest import mock
@@ -56,6 +57,16 @@ def pay(context, code):
         raise KeyError
     transaction.on_commit(lambda: SEEN.put((values(), pay.get_result(context.task_result.id).status)))
     return eval(code, {**globals(), "Post": Post, "time": time, "result_id": context.task_result.id})
+
+
+@base.task
+@transaction.atomic
+def fill(count):
+    connection.cursor().execute("SELECT pg_advisory_xact_lock(1)")
+    Row.objects.bulk_create(Row() for _ in range(abs(count)))
+    assert count >= 0
+    connection.connection.use_count = getattr(connection.connection, "use_count", 0) + 1
+    return connection.connection.use_count, Row.objects.count()
 
 
 @base.task
@@ -127,6 +138,16 @@ class Atomic(TransactionTestCase):
         with working():
             own = finished(pay.enqueue("pay.get_result(result_id).attempts"))
         assert (own.return_value[0], own.attempts, SEEN.get_nowait()) == (1, 1, ([1], "SUCCESSFUL"))
+
+    def test_a_persistent_connection_serves_the_next_task_after_each_commit(self):
+        one_thread = mock.patch("quorate.services.running._threads", return_value=ThreadPoolExecutor(1))
+        with mock.patch.dict(connections.settings["default"], CONN_MAX_AGE=None), one_thread, working():
+            results = []
+            for count in (1, 0, 600, 1, -1, 1):
+                Row.objects.create()
+                results.append(finished(fill.enqueue(count)))
+        assert results.pop(4).status == "FAILED"
+        assert [one.return_value for one in results] == [[1, 2], [2, 3], [3, 604], [4, 606], [1, 609]]
 
     def test_other_blocks_commit_at_their_end(self):
         with working():
