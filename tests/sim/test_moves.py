@@ -7,6 +7,7 @@ import pytest
 
 from quorate.kernel import LogIndex, marks
 from quorate.kernel.errors import ConfigError, Refused, Unreachable
+from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
 from quorate.server import Config, Index, check_keyspaces
 from quorate.server.moves import copier, mover
 from quorate.sim import World
@@ -160,12 +161,29 @@ async def test_all_keys_that_cannot_move_are_named_and_none_moves(bed):
     assert [(key, reason.split()[4]) for key, reason in status.problems] == [
         (b"s:absent", "MOVE"),
         (b"s:gone", "RENAME"),
-        (b"s:list", "a"),
     ]
     assert not blocked.done()
     assert (await bed.move(force=True)).state == "done"
     assert [key async for key, _value in db.ranges("shop").scan()] == [b"fine"]
-    assert "cannot block" in str(await blocked)
+    await db.execute("RPUSH", "s:list", "after the move")
+    assert await blocked == [b"s:list", b"after the move"]
+
+
+@simulated(shop())
+async def test_expiry_notifications_continue_after_the_move(bed):
+    listener, expired = await bed.connect(2), []
+    listener.on_push = lambda items: expired.extend(items[2:] if items[0] == b"message" else ())
+    await listener.request(words(f"AUTH admin {ADMIN_PASSWORD}"))
+    await listener.request(words("CONFIG SET notify-keyspace-events Ex"))
+    listener.send(words("SUBSCRIBE __keyevent@0__:expired")).cancel()
+    for key, lifetime_ms in {"s:before": 1, "s:after": 30_000, "s:never": 10**9}.items():
+        await bed.db.execute("SET", key, 1, "PX", lifetime_ms)
+    await asyncio.sleep(1)
+    assert (await bed.move()).state == "done"
+    assert expired == [b"s:before"]
+    await bed.db.execute("DEL", "s:never")
+    await asyncio.sleep(31)
+    assert expired == [b"s:before", b"s:after"]
 
 
 @simulated(shop())

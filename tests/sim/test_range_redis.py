@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from quorate.doors.resp.notifications import silent_channel_error
 from quorate.kernel.errors import Refused, TooLarge
 from quorate.protocols.transactions import Rows
 from quorate.server.ranges import key_listing
@@ -63,13 +62,14 @@ async def test_keys_are_listed_across_ranges(bed: Bed, monkeypatch) -> None:
 async def test_a_subscription_to_notifications_that_would_never_come_is_refused(bed: Bed) -> None:
     ask = await bed.redis()
     for line in ("SUBSCRIBE news __keyspace@0__:s:a", "PSUBSCRIBE __keyspace@0__:s:*"):
-        with pytest.raises(Refused, match=r"keyspace shop sends no .* QUORATE\.WATCH"):
+        with pytest.raises(Refused, match=r"send only `expired`.* QUORATE\.WATCH"):
             await ask(line)
     assert await ask("PUBSUB CHANNELS") == []
+    silent_channel_error = bed.cluster.live()[1]._resp.notifications.silent_channel_error
     shop, cache = Area("shop", 0, b"s:", is_raft=False), Area("cache", 1, b"", is_raft=False)
     served = [b"__keyspace@0__:s*", b"__keyevent@0__:s:", b"__keyspace@*__:s:a", b"__keyspace@2__:s:a"]
     assert silent_channel_error(served, [shop, cache]) is None
-    assert "keyspace cache" in silent_channel_error([b"__keyevent@1__:expired"], [shop, cache]).text
+    assert "leaderless keyspace" in silent_channel_error([b"__keyevent@1__:expired"], [shop, cache]).text
 
 
 @simulated()

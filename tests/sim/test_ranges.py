@@ -368,7 +368,7 @@ async def test_redis_commands_take_keys_of_any_ranges(bed: Bed) -> None:
     assert await bed.shop.get("b") == b"42"
     with pytest.raises(WrongType):
         await bed.shop.get("al")
-    for line in ("SORT s:al BY w*", "FLUSHALL", "MOVE s:al 1", "BLPOP s:none 1"):
+    for line in ("SORT s:al BY w*", "FLUSHALL", "MOVE s:al 1"):
         with pytest.raises(Refused, match="in ranges"):
             await one(line)
     assert (await asyncio.gather(one("MULTI"), one("SET s:a 0"), one("SET a 0"), one("EXEC")))[-1] == [b"OK", b"OK"]

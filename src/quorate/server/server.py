@@ -94,8 +94,6 @@ class Server:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
             self._resp.announced_address = lambda: config.redis.get(config.node, "")
-            if (gate := self.node.gate) is not None:
-                self._resp.blocking.has_yet_to_move, gate.on_moved = gate.allow_blocking, self._resp.blocking.end_moved
             if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
                 old_code("resp").apply_limits(self._resp, config.limits)
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)

@@ -7,21 +7,24 @@ element, the client joins the queue of each of its keys. When this node applies 
 key, the first n clients in its queue try to take one. The key is checked again after every attempt, so no element is
 forgotten when a client times out, disconnects, or is served from another key in the meantime.
 
+A key in ranges may have no copy on this node. Its changes come from a subscription, and a check asks its range.
+
 Clients of one node are served first come, first served. There is no order between the clients of different nodes.
 """
 
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import partial
 from typing import Final, cast
 
+from quorate.doors.resp.range_changes import RangeChanges
 from quorate.doors.resp.table import NO_REPLY, NoReply
 from quorate.doors.resp.waiters import XREADY, BlockedClient, QueueKey, StreamWaiter, Waiter
 from quorate.doors.resp.wire import DoorReply
-from quorate.env import Clock
+from quorate.env import Background, Clock
 from quorate.kernel import Duration, milliseconds
-from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, KeyspaceInfo, Reply, ReplyError
+from quorate.store import COMMANDS, NIL_ARRAY, Answer, Backend, Change, Command, Reply, ReplyError
 
 log = logging.getLogger("quorate.resp")
 
@@ -34,6 +37,7 @@ _COUNTS: Final = (b"LLEN", b"ZCARD", XREADY)
 _TEMPORARY_CODES: Final = ("NOTLEADER", "UNREACHABLE", "OVERLOADED", "DISKFULL", "TOOLARGE")
 _PUT_BACK_COUNT_MAX: Final = 50
 _END_OF_TURN: Final = Duration(0)
+_CHECK_RETRY: Final = milliseconds(100)
 
 
 @dataclass(slots=True, eq=False)
@@ -57,25 +61,22 @@ class _Attempt:
 class Blocking:
     """All waiting clients of this node."""
 
-    def __init__(self, backend: Backend, clock: Clock) -> None:
+    def __init__(self, backend: Backend, clock: Clock, background: Background) -> None:
         self._backend = backend
         self._clock = clock
-        # Called with a keyspace in ranges and a key to wait for: returns whether the default keyspace still has it.
-        self.has_yet_to_move: Callable[[str, bytes], bool] = lambda _keyspace, _key: False
+        self.ranges = RangeChanges(backend, background, self._on_change, self._look_at)
         self._by_connection: dict[BlockedClient, Waiter] = {}
         # Clients in order of arrival.
         self._queues: dict[QueueKey, dict[Waiter, None]] = {}
         # Queues to check at the end of this event loop iteration, in the order of their changes.
         self._due: dict[QueueKey, None] = {}
+        # Checks in progress, by database and command; and whether each must be repeated, because it may be outdated.
+        self._checks: dict[tuple[QueueKey, tuple[bytes, ...]], bool] = {}
 
     @property
     def count(self) -> int:
         """The number of waiting clients."""
         return len(self._by_connection)
-
-    @cached_property
-    def _in_ranges(self) -> list[KeyspaceInfo]:
-        return [one for one in self._backend.info().keyspaces if one.by == "ranges"]
 
     def begin(self, waiter: Waiter, timeout: Duration) -> None:
         """Take an element for a client, now or as soon as there is one.
@@ -84,9 +85,9 @@ class Blocking:
             waiter: a new waiter.
             timeout: how long to wait; 0: forever.
         """
-        if (refusal := self._refusal(waiter)) is not None:
-            waiter.connection.reply(refusal)
-            return
+        for key in waiter.keys:
+            if self.ranges.covers(waiter.connection.db, key):
+                self.ranges.follow(waiter.connection.db, key)
         is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)
         # Watch for changes before the first attempt, so that none is missed in between.
         if not self._by_connection:
@@ -97,27 +98,19 @@ class Blocking:
         if timeout > 0:
             waiter.timer = self._clock.call_after(timeout, lambda: self._time_out(waiter))
         waiter.connection.set_waiting(is_waiting=True)
-        if is_first or any(isinstance(self._ask(*queue_key), ReplyError) for queue_key in waiter.queue_keys):
+        if is_first or not all(self._has_count(queue_key) for queue_key in waiter.queue_keys):
             self._try(waiter, waiter.keys, is_first=True)
         else:
             # An unconditional attempt could take an element that an earlier client is about to get.
             for queue_key in waiter.queue_keys:
-                self._serve(queue_key)
+                self._check(queue_key)
 
-    def _refusal(self, waiter: Waiter) -> ReplyError | None:
-        """Return the error for keys in ranges. Their changes are not reported, so the client would never wake."""
-        for one in self._in_ranges:
-            keys = [key for key in waiter.keys if key.startswith(one.prefix.encode())]
-            if one.database == waiter.connection.db and keys and not self.has_yet_to_move(one.name, keys[0]):
-                text = f"commands cannot block in keyspace {one.name}, which is in ranges; poll, or use a queue"
-                return ReplyError("ERR", text)
-        return None
+    def forget_idle(self) -> None:
+        """Stop following the keys in ranges that have no clients. Not at once, because a consumer soon waits again."""
+        self.ranges.end(lambda db, key: any((db, count, key) in self._queues for count in _COUNTS))
 
-    def end_moved(self) -> None:
-        """End the waiting for keys that have moved to ranges."""
-        for waiter in list(self._by_connection.values()):
-            if (refusal := self._refusal(waiter)) is not None:
-                self._end(waiter, refusal)
+    def _look_at(self, db: int, key: bytes) -> None:
+        self._schedule_check((db, count, key) for count in _COUNTS)
 
     def release(self, connection: BlockedClient, *, is_error: bool) -> bool:
         """Unblock a client, for CLIENT UNBLOCK; return whether it was waiting."""
@@ -191,11 +184,9 @@ class Blocking:
             return False
         if reply.code == "WRONGTYPE" and waiter.count != XREADY:
             # It is not an error if a key gets another type while a client waits, but a target of another type is.
-            return waiter.target is None or not isinstance(
-                self._ask(waiter.connection.db, b"LLEN", waiter.target), ReplyError
-            )
-        # The leader changed and nothing was executed: retry with the new leader.
-        return reply.code == "NOTLEADER"
+            return waiter.target is None or self._has_count((waiter.connection.db, b"LLEN", waiter.target))
+        # Nothing was executed: the leader changed, or in ranges other clients were faster.
+        return reply.code in ("NOTLEADER", "CONFLICT")
 
     def _time_out(self, waiter: Waiter) -> None:
         if waiter.has_tried:
@@ -246,27 +237,51 @@ class Blocking:
     def _serve_due(self) -> None:
         due, self._due = self._due, {}
         for queue_key in due:
-            (self._serve_readers if queue_key[1] == XREADY else self._serve)(queue_key)
+            if queue_key[1] != XREADY:
+                self._check(queue_key)
+                continue
+            for position in dict.fromkeys(position for position, _ in self._readers(queue_key)):
+                self._check(queue_key, position)
 
-    def _serve_readers(self, queue_key: QueueKey) -> None:
-        """Start an attempt for each reader of a stream that has new entries; of a group, only for the first one."""
-        key = queue_key[2]
-        is_ready: dict[tuple[bytes, bytes], bool] = {}
-        for waiter in cast("list[StreamWaiter]", list(self._queues.get(queue_key, ()))):
-            position = (waiter.ids[key], waiter.group or b"")
+    def _check(self, queue_key: QueueKey, position: tuple[bytes, ...] = ()) -> None:
+        """Ask what a key has, and then serve its queue. In the default keyspace, that is usually done on return."""
+        if queue_key not in self._queues:
+            return
+        is_checking = self._checks[queue_key, position] = (queue_key, position) in self._checks
+        if is_checking:
+            return
+
+        def on_answer() -> None:
+            if self._checks.pop((queue_key, position)):
+                self._schedule_check([queue_key])
+            if isinstance(reply := answer.reply, ReplyError):
+                if reply.code != "WRONGTYPE":
+                    self._clock.call_after(_CHECK_RETRY, partial(self._schedule_check, [queue_key]))
+            elif not position:
+                self._serve(queue_key, cast("int", reply))
+            elif reply:
+                self._serve_readers(queue_key, position)
+
+        (db, count, key), answer = queue_key, Answer(on_answer)
+        read = self._backend.read if self.ranges.covers(db, key) else self._backend.read_local
+        read(Command(db, [count, key, *position]), answer)
+
+    def _readers(self, queue_key: QueueKey) -> list[tuple[tuple[bytes, ...], StreamWaiter]]:
+        """Return the readers of a stream, each with its ID and group. `$` is known only after the first attempt."""
+        key, waiters = queue_key[2], cast("Iterable[StreamWaiter]", self._queues.get(queue_key, ()))
+        return [((one.ids[key], one.group or b""), one) for one in waiters if one.ids[key] != b"$"]
+
+    def _serve_readers(self, queue_key: QueueKey, position: tuple[bytes, ...]) -> None:
+        """Start an attempt for each reader at a position with new entries; of a group, only for the first one."""
+        for waiter in [waiter for own, waiter in self._readers(queue_key) if own == position]:
             if not waiter.tried_keys:
-                if position not in is_ready:
-                    is_ready[position] = self._ask(*queue_key, *position) == 1
-                if is_ready[position]:
-                    self._try(waiter, waiter.keys)
+                self._try(waiter, waiter.keys)
             if waiter.group is not None:
-                is_ready[position] = False
+                break
 
-    def _serve(self, queue_key: QueueKey) -> None:
+    def _serve(self, queue_key: QueueKey, left: int) -> None:
         """Start one attempt per available element, in order of arrival."""
         key = queue_key[2]
-        element_count = self._ask(*queue_key)
-        left = element_count if isinstance(element_count, int) else 0
         chosen: list[Waiter] = []
         for waiter in self._queues.get(queue_key, ()):
             if left <= 0:
@@ -279,8 +294,9 @@ class Blocking:
         for waiter in chosen:
             self._try(waiter, [key])
 
-    def _ask(self, db: int, count: bytes, key: bytes, *args: bytes) -> Reply:
-        """Return the number of elements of a key on this node, or an error if the key has another type."""
-        answer = Answer()
-        self._backend.read_local(Command(db, [count, key, *args]), answer)
-        return cast("Reply", answer.reply)  # a local read is answered before the call returns
+    def _has_count(self, queue_key: QueueKey) -> bool:
+        """Return whether this node can tell at once that a key is absent or has the type of a queue."""
+        (db, count, key), answer = queue_key, Answer()
+        if not self.ranges.covers(db, key):
+            self._backend.read_local(Command(db, [count, key]), answer)
+        return isinstance(answer.reply, int)

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from quorate.doors.resp.pubsub import PubSub
+from quorate.doors.resp.range_changes import RangeChanges
+from quorate.env import Background
 from quorate.store import Backend, Change, Limits, ReplyError, access, maxmemory
 
 _ALL: Final = "g$lshzxetd"
@@ -73,21 +75,11 @@ def _events(change: Change) -> list[tuple[str, bytes]]:
     return [*removals, _EVENTS[b"del"]]
 
 
-def silent_channel_error(names: Iterable[bytes], areas: Sequence[access.Area]) -> ReplyError | None:
-    """Return an error if a channel or pattern covers only keys that have no notifications."""
-    for found in filter(None, map(_CHANNEL.match, names)):
-        db, start = int(found[2]), found[3] if found[1] == b"space" else b""
-        for area in areas:
-            if not area.is_raft and area.db == db and start.startswith(area.prefix):
-                text = f"keyspace {area.name} sends no keyspace notifications; in ranges, use QUORATE.WATCH"
-                return ReplyError("UNSUPPORTED", text)
-    return None
-
-
 class Notifications:
     """Subscribes to the backend only while notifications are enabled."""
 
-    def __init__(self, backend: Backend, pubsub: PubSub) -> None:
+    def __init__(self, backend: Backend, pubsub: PubSub, background: Background) -> None:
+        self.ranges = RangeChanges(backend, background, self._on_range_change)
         self._backend = backend
         self._pubsub = pubsub
         self._database_count = Limits().database_count
@@ -101,7 +93,29 @@ class Notifications:
             self._backend.watch(self._on_change)
         else:
             self._backend.unwatch(self._on_change)
+        if "x" in self._letters and ("K" in letters or "E" in letters):
+            for db, prefix in self.ranges.keyspaces:
+                self.ranges.follow(db, prefix)
+        else:
+            self.ranges.end()
         return self._letters.replace(_ALL, "A")
+
+    def silent_channel_error(self, names: Iterable[bytes], areas: Sequence[access.Area]) -> ReplyError | None:
+        """Return an error if a channel or pattern covers only keys that lack the notifications which it asks for."""
+        for found in filter(None, map(_CHANNEL.match, names)):
+            db, start = int(found[2]), found[3] if found[1] == b"space" else b""
+            if not any(not area.is_raft and area.db == db and start.startswith(area.prefix) for area in areas):
+                continue
+            if not self.ranges.covers(db, start):
+                return ReplyError("UNSUPPORTED", "a leaderless keyspace sends no keyspace notifications")
+            if (found[1], found[3]) != (b"event", b"expired") and self._letters.strip("KEe") != "x":
+                text = "keys in ranges send only `expired`; set notify-keyspace-events to KEx, or use QUORATE.WATCH"
+                return ReplyError("UNSUPPORTED", text)
+        return None
+
+    def _on_range_change(self, change: Change) -> None:
+        if change.kind == "expire":  # other events are named after commands, which ranges do not store
+            self._on_change(change)
 
     def _on_change(self, change: Change) -> None:
         if change.kind == "flush":  # as in Redis, it has no event

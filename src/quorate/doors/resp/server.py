@@ -86,6 +86,8 @@ class RespServer(SharedState[Connection]):
                 timer.cancel()
         self._housekeeping_timer = self._pause_timer = None
         self.pause_until_ns = 0
+        self.blocking.ranges.end()
+        self.notifications.ranges.end()
         for connection in list(self.connections.values()):
             connection.close_after(b"")
             connection.flush()
@@ -112,6 +114,7 @@ class RespServer(SharedState[Connection]):
         self._housekeeping_timer = self.clock.call_after(_HOUSEKEEPING_INTERVAL, self._run_housekeeping)
         self.memory.recount()
         self.sentinel.look()
+        self.blocking.forget_idle()
         now = self.clock.now()
         if self.blocking.count == 0 or self.backend.info().leader is not None:
             self._led_at_ns = now

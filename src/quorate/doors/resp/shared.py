@@ -65,9 +65,10 @@ class SharedState(Generic[C]):
         self.is_witness: Callable[[], bool] = lambda: False
         # Whether the cluster has the format for long values.
         self.allows_long_values: Callable[[], bool] = lambda: True
-        self.settings = Settings(self.config, Notifications(backend, self.pubsub), self.timings)
+        self.notifications = Notifications(backend, self.pubsub, env.background)
+        self.settings = Settings(self.config, self.notifications, self.timings)
         self.memory = ClientMemory(self.config)
-        self.blocking = Blocking(backend, self.clock)
+        self.blocking = Blocking(backend, self.clock, env.background)
         # What the node is told when a connection with an SQL transaction ends, by the id of that connection.
         self.last_messages: dict[int, list[bytes]] = {}
         self.address: Address | None = None

@@ -66,8 +66,6 @@ class Gate:
         routes: RouteAgreement,
     ) -> None:
         self.context = context
-        # Called soon after the keys of a keyspace have moved.
-        self.on_moved: Callable[[], None] = lambda: None
         self._states = states
         self._parts = parts
         self._raft = raft
@@ -117,12 +115,6 @@ class Gate:
             self._routes.note_unfit(*use)
         line.add(lane, command)
 
-    def allow_blocking(self, name: str, key: bytes) -> bool:
-        """Return whether a client can wait for a key of a keyspace in ranges, because it has not moved yet."""
-        if name in self._waiting:
-            self._routes.note_unfit(name, "a blocking command", key)
-        return name in self._waiting
-
     def untagged(self, command: Command) -> Command:
         """Return a command for the current lanes. After a switch a SCAN begins again, so it misses no key."""
         args = command.args
@@ -150,7 +142,6 @@ class Gate:
                 self._choose()
                 for subscription in list(self._subscriptions):
                     subscription.follow(part, time)
-                self.context.env.clock.call_soon(lambda: self.on_moved())  # noqa: PLW0108  (it is set after the start)
         phases = [move.phase for name in self._waiting for move in self._records(name) if move]
         self.is_closed = any(phase >= range_calls.moves.Phase.FROZEN for phase in phases)
         self.is_switching = any(phase >= range_calls.moves.Phase.MOVED for phase in phases)

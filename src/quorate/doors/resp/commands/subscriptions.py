@@ -4,7 +4,6 @@ from functools import partial
 from typing import Final, Literal, TypeAlias
 
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.notifications import silent_channel_error
 from quorate.doors.resp.pubsub import Subscriber, Subscribers
 from quorate.doors.resp.table import NO_REPLY, Container, InMulti, NoReply, door_command
 from quorate.doors.resp.wire import DoorReply, Push, encode
@@ -50,7 +49,7 @@ def _subscribe(connection: Connection, args: list[bytes], *, kind: Kind) -> Repl
         return ReplyError("TOOLARGE", "this node has too many patterns that continue after a *; subscribe to a prefix")
     server = connection.server
     refusal = _WITNESS if server.is_witness() else server.memory.name_limit_error(connection.get_session())
-    refusal = refusal or silent_channel_error(args[1:], server.users.areas)
+    refusal = refusal or server.notifications.silent_channel_error(args[1:], server.users.areas)
     if refusal is not None:
         return refusal
     for name in args[1:]:
