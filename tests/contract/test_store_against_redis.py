@@ -98,18 +98,18 @@ class Peer:
     def _read(self) -> object:
         line = self._file.readline()
         kind, rest = line[:1], line[1:-2]
-        if kind == b"$":
+        if kind in (b"$", b"="):
             if rest == b"-1":
                 return ("null",)
             data = self._file.read(int(rest) + 2)[:-2]
-            return ("bulk", data)
+            return ("bulk" if kind == b"$" else "verbatim", data)
         if kind in (b"*", b"~"):
             if rest == b"-1":
                 return ("null array",)
             return ("array" if kind == b"*" else "set", [self._read() for _ in range(int(rest))])
         if kind == b"%":
             return ("map", [(self._read(), self._read()) for _ in range(int(rest))])
-        names = {b"+": "simple", b"-": "error", b":": "int", b",": "double", b"#": "bool"}
+        names = {b"+": "simple", b"-": "error", b":": "int", b",": "double", b"#": "bool", b"(": "big"}
         return ("null",) if kind == b"_" else (names[kind], rest)
 
 

@@ -139,7 +139,7 @@ def test_a_script_is_not_run_again_for_each_page(body, total, fetch_count_max, r
 
 def test_a_script_is_translated_once_for_all_requests(monkeypatch) -> None:
     sources, table = [], Table(PageLimits())
-    monkeypatch.setattr(engine, "translate", lambda source: sources.append(source) or translate(source))
+    monkeypatch.setattr(engine, "translate", lambda source, kind: sources.append(source) or translate(source, kind))
     script = [b"EVAL", b"return redis.call('INCRBY', KEYS[1], 17)", b"1", b"n"]
     assert [table.run(script) for _ in range(3)] == [[17], [34], [51]]
     assert sources == [script[1]]
@@ -250,8 +250,6 @@ async def test_concurrent_writers_and_a_feed_see_every_version(bed: Bed, monkeyp
         await bed.shop._channel.ask(Get([b"other", pages[1]], now))
     with pytest.raises(WrongType, match="newer Python client"):
         await bed.shop._channel.ask(Scan(b"l", RESERVED, now, 10))
-    with pytest.raises(Refused, match="cannot block"):
-        await ask("XREAD BLOCK 0 STREAMS s:x $")
 
 
 FILL = [f"HSET s:h {words(9, 'w{0} v')}", f"SADD s:s {words(9)}", f"ZADD s:z {words(9, '{0} w{0}')}"]

@@ -228,7 +228,7 @@ def from_code(code: str, text: str) -> QuorateError:
     kind = _leaves(QuorateError).get(code, Refused)
     if code == "ERR":
         kind = Refused
-    error = kind(text)
+    error = kind(text or code)  # a script may return an error of one word
     if code in FINAL_CODES:
         error.code = code
     return error

@@ -67,6 +67,18 @@ class Coordinate(float):
     __slots__ = ()
 
 
+class BigNumber(bytes):
+    """The digits of a number from a script; a type of its own in RESP3."""
+
+    __slots__ = ()
+
+
+class VerbatimText(bytes):
+    """A text from a script; in RESP3 it has three letters for its format."""
+
+    kind = b"txt"
+
+
 class NilArray(Enum):
     """Has one value, `NIL_ARRAY`: null in place of an array (an EXEC whose watch failed)."""
 

@@ -113,4 +113,18 @@ def test_the_same_script_runs_before_and_after_the_format_rises(driven):
     name = driven.do("SCRIPT LOAD return(redis.call('incr','n'))").decode()
     assert driven.do(f"EVALSHA {name} 0") == 1
     driven.store.format = 3
+    assert driven.do("EVAL return({big_number='1'}) 0") == []
     assert driven.do(f"EVALSHA {name} 0") == 2
+    driven.store.format = 4
+    assert driven.do("EVAL return({big_number='1'}) 0") == b"1"
+
+
+@pytest.mark.parametrize(
+    "kept",
+    ["{}", "function() return n end", "s .. n", "s:sub(2)", "s:upper()", "s:match('.(.*)')", "cjson.encode(s)", "n"],
+)
+def test_a_script_is_stopped_before_it_fills_the_memory(driven, monkeypatch, kept):
+    monkeypatch.setattr("quorate.store.lua.exact.runtime.ALLOCATED_BYTES_MAX", 200_000)
+    count = 9_000 if kept == "n" else 1_000
+    reply = driven.send(script(f"local t, s = {{}}, ('x'):rep(300) for n = 1, {count} do t[n] = {kept} end"))
+    assert "undone: it has allocated more than" in str(reply)

@@ -48,7 +48,7 @@ local t = {1, 2, 3} table.insert(t, 4) table.insert(t, 1, 0) table.insert(t, 6, 
 return table.concat({1, 'a', 2.5}, ', '), table.concat({}, 'x'), table.concat({1, 2, 3}, '', 2, 3), table.getn({1, 2})
 local t, u = {3, 1, 2}, {'b', 'B', 'a'} table.sort(t) table.sort(u) return t, u
 local t = {} for i = 1, 40 do t[i] = {i % 3, i} end table.sort(t, function(a, b) return a[1] > b[1] end) return t
-return (pcall(table.sort, {1, 'a', 2})), (pcall(table.sort, {1, 2, 3, 4, 5}, function() return true end)), pcall(table.sort, {1, 2}, function() error({7}) end)
+return (pcall(table.sort, {1, 'a', 2})), (pcall(table.sort, {1, 2, 3, 4, 5}, function() return true end)), pcall(table.sort, {1, 2}, function() error(true) end)
 local m = {__add = function(a, b) return 1 end, __concat = function(a, b) return 'c' end, __unm = function() return 2 end, __call = function(_, a) return a, 3 end} local t = setmetatable({}, m) return t + 1, 1 + t, 'a' .. 'b' .. t, -t, t(4)
 local m = {__eq = function() return 1 end, __lt = function() return nil end, __tostring = function() return 's' end} local a, b = setmetatable({}, m), setmetatable({}, m) return a == b, a ~= b, a < b, a <= b, tostring(a), rawequal(a, b)
 local log = {} local t = setmetatable({a = 1}, {__index = setmetatable({b = 2}, {__index = function(_, k) return k end}), __newindex = log}) t.a, t.z = 5, 6 return t.a, t.b, t.c, rawget(t, 'z'), log
@@ -153,8 +153,6 @@ def test_random_programs_return_what_lua_returns(driven, seed):
     for _ in range(10):
         program = f"local a, b, c, t, fs = 1, 2, 3, {{}}, {{}} {block(rng, 2)} {block(rng, 1)} "
         program += "for i, f in ipairs(fs) do fs[i] = f() end return a, b, c, t.x, t.y, fs, unpack(t)"
-        # Lua has one constant for 0 and -0.
-        program = program.replace(" 0 ", " 6 ").replace("* 0", "* 6").replace("0 *", "6 *")
         ours, theirs = results(driven, program)
         assert ours == theirs, program
 

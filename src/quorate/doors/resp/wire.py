@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.store import (
     OK,
+    BigNumber,
     Coordinate,
     KeyedRows,
     NilArray,
@@ -23,6 +24,7 @@ from quorate.store import (
     ReplyError,
     ReplySet,
     SimpleString,
+    VerbatimText,
     format_double,
 )
 
@@ -174,7 +176,13 @@ _ENCODERS: Final[dict[type, Callable[[Any, int], bytes]]] = {
     # One of the pairs of `Pairs` in RESP3.
     tuple: lambda reply, protocol: b"*%d\r\n%b" % (len(reply), _join(reply, protocol)),
     SimpleString: lambda reply, _: b"+%b\r\n" % _text(reply.text),
-    ReplyError: lambda reply, _: b"-%b\r\n" % _text(f"{reply.code} {reply.text}"),
+    ReplyError: lambda reply, _: b"-%b\r\n" % _text(f"{reply.code} {reply.text}" if reply.text else reply.code),
+    BigNumber: lambda reply, protocol: encode(bytes(reply), protocol) if protocol == RESP2 else b"(%b\r\n" % reply,
+    VerbatimText: lambda reply, protocol: (
+        encode(bytes(reply), protocol)
+        if protocol == RESP2
+        else b"=%d\r\n%b:%b\r\n" % (len(reply) + 4, reply.kind, reply)
+    ),
     Verbatim: _encode_verbatim,
     Push: lambda reply, protocol: (
         (b"*%d\r\n%b" if protocol == RESP2 else b">%d\r\n%b") % (len(reply.items), _join(reply.items, protocol))

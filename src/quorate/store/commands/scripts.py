@@ -6,6 +6,7 @@ from quorate.store.command import Where, family
 from quorate.store.commands.numbers import integer
 from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls
+from quorate.store.lua.exact import engine as exact
 from quorate.store.lua.host import Host, sha1_hex
 from quorate.store.lua.interpreter import Interpreter
 from quorate.store.lua.translated.engine import Engine
@@ -28,8 +29,8 @@ _FLAGS: Final = (b"", b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster",
 
 def _interpreter(space: Space) -> Host:
     store = space.store
-    kind = Engine if store.format >= 3 else Interpreter
-    if not isinstance(store.interpreter, kind):
+    kind = exact.ExactEngine if store.format >= exact.FORMAT else Engine if store.format >= 3 else Interpreter
+    if store.interpreter is None or type(store.interpreter) is not kind:
         store.interpreter = kind(store)
     return store.interpreter
 

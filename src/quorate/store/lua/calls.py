@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 SHARD_MARK: Final = b"\x00shard:"
 """Distinguishes shard channels from other channels in published messages."""
+_ARGUMENT_TYPES: Final = frozenset((bytes, int, float))
 _RANDOM_KEY_COST: Final = 4_000
 _WHOLE_DATABASE: Final = (b"KEYS", b"SCAN", b"RANDOMKEY", b"DBSIZE", b"FLUSHDB", b"FLUSHALL")
 
@@ -49,21 +50,15 @@ class Calls:
         """Return the reply to the arguments of `redis.call`."""
         if not values:
             return ReplyError("ERR", "Please specify at least one argument for this redis lib call")
-        if any(type(value) not in (bytes, int, float) for value in values):
+        if not _ARGUMENT_TYPES.issuperset(map(type, values)):
             return ReplyError("ERR", "Lua redis lib command arguments must be strings or integers")
         args = [value if type(value) is bytes else b"%.17g" % value for value in values]
         name = args[0] = args[0].upper()
         spec, limits = COMMANDS.get(name), self._store.limits
         if self._declared is not None and (refused := self._declared.refusal(args)) is not None:
             return refused
-        if self._guard is not None and not name.startswith(b"QUORATE."):
-            try:
-                if spec is not None:
-                    self._guard.check(self._db, args, spec)
-                elif name in (b"PUBLISH", b"SPUBLISH", b"SELECT"):
-                    self._guard.check_use(name.decode().lower(), args)
-            except CommandError as denied:
-                return denied.reply
+        if self._guard is not None and (denied := self._denial(self._guard, args)) is not None:
+            return denied
         if spec is None or spec.since > self._store.format:
             return self._run_port_command(args)
         if "noscript" in spec.flags or name.startswith(b"QUORATE."):
@@ -89,6 +84,24 @@ class Calls:
         if name == b"FLUSHDB" and self._store.format >= 3:
             args = sparing_services(args)
         return self._store.run(Command(self._db, args))
+
+    def _denial(self, guard: "Guard", args: list[bytes]) -> ReplyError | None:
+        try:
+            if (spec := COMMANDS.get(args[0])) is not None and not args[0].startswith(b"QUORATE."):
+                guard.check(self._db, args, spec)
+            elif args[0] in (b"PUBLISH", b"SPUBLISH", b"SELECT"):
+                guard.check_use(args[0].decode().lower(), args)
+        except CommandError as denied:
+            return denied.reply
+        return None
+
+    def is_permitted(self, args: list[bytes]) -> bool | None:
+        """Return whether the user of the script may make a call; None if scripts have no such command."""
+        spec = COMMANDS.get(args[0])
+        is_known = spec is not None and spec.since <= self._store.format and not args[0].startswith(b"QUORATE.")
+        if not is_known and args[0] not in (b"TIME", b"PING", b"ECHO", b"SELECT", b"PUBLISH", b"SPUBLISH"):
+            return None
+        return self._guard is None or self._denial(self._guard, args) is None
 
     def _run_port_command(self, args: list[bytes]) -> Reply:
         store = self._store

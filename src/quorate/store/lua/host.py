@@ -99,7 +99,9 @@ class Host(ABC):
             raise CommandError("TOOLARGE", f"script stopped and undone: {reason}; do less in one call") from None
 
     def _reply(self, result: Any, *, is_ok: bool) -> Reply:
-        reply = to_reply(result, self._protocol)
+        return self._checked(to_reply(result, self._protocol), is_ok=is_ok)
+
+    def _checked(self, reply: Reply, *, is_ok: bool) -> Reply:
         if isinstance(reply, ReplyError):
             if reply.code in ("TOOLARGE", "OVERLOADED"):  # they promise that nothing has changed
                 raise CommandError(reply.code, reply.text)

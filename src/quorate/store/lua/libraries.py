@@ -78,32 +78,34 @@ def _from_json(spend: Callable[[int], None], value: Any) -> Any:
     return _JSON.decode(data.decode("utf-8", "surrogateescape"))
 
 
-def _header(length: int, short: int, long: int) -> bytes:
+def msgpack_header(length: int, short: int, long: int) -> bytes:
+    """Return the start of a string, array or map, given the tags of its shortest and its 16-bit form."""
     if length < 16:
         return bytes([short + length])
     return struct.pack(">BH", long, length) if length < 1 << 16 else struct.pack(">BI", long + 1, length)
 
 
-def _to_msgpack(value: Any) -> bytes:
+def to_msgpack(value: Any) -> bytes:
+    """Encode a plain value."""
     match value:
         case bytes() if len(value) < 256:
             return bytes([0xA0 + len(value)] if len(value) < 32 else [0xD9, len(value)]) + value
         case bytes():
-            return _header(len(value), 0xA0, 0xDA) + value
+            return msgpack_header(len(value), 0xA0, 0xDA) + value
         case float() if not 3e38 < abs(value) < float("inf") and struct.unpack("f", struct.pack("f", value)) == (
             value,
         ):
             return struct.pack(">Bf", 0xCA, value)
         case dict() if _array_length(value) == len(value):
-            return _header(len(value), 0x90, 0xDC) + b"".join([_to_msgpack(value[key]) for key in sorted(value)])
+            return msgpack_header(len(value), 0x90, 0xDC) + b"".join([to_msgpack(value[key]) for key in sorted(value)])
         case dict():
-            parts = [_to_msgpack(part) for pair in value.items() for part in pair]
-            return _header(len(value), 0x80, 0xDE) + b"".join(parts)
+            parts = [to_msgpack(part) for pair in value.items() for part in pair]
+            return msgpack_header(len(value), 0x80, 0xDE) + b"".join(parts)
     return msgspec.msgpack.encode(None if value is NULL else value)
 
 
 # First byte → format of the number or length after it.
-_MSGPACK_FORMATS: Final = {
+MSGPACK_FORMATS: Final = {
     first + offset: struct.Struct(">" + letter)
     for first, letters in ((0xC4, "BHI"), (0xCA, "fdBHIQbhiq"), (0xD9, "BHIHIHI"))
     for offset, letter in enumerate(letters)
@@ -139,7 +141,7 @@ def _from_msgpack(
         if tag < 0xC0:
             number = tag % (16 if tag < 0xA0 else 32)
         else:
-            (number,) = _MSGPACK_FORMATS[tag].unpack(_read(data, _MSGPACK_FORMATS[tag].size))
+            (number,) = MSGPACK_FORMATS[tag].unpack(_read(data, MSGPACK_FORMATS[tag].size))
         if tag < 0x90 or tag >= 0xDE:
             return table_of((one(depth + 1), one(depth + 1)) for _ in range(number))
         if tag < 0xA0 or tag >= 0xDC:
@@ -203,7 +205,7 @@ def _on_words(operation: Callable[..., int | bytes], *values: Any) -> int | byte
     return result if isinstance(result, bytes) else _signed(result)
 
 
-_BIT: Final[dict[str, Callable[..., int | bytes]]] = {
+BIT: Final[dict[str, Callable[..., int | bytes]]] = {
     "tobit": operator.pos,
     "bnot": operator.invert,
     "band": lambda *words: reduce(operator.and_, words),
@@ -224,7 +226,7 @@ def library_functions(spend: Callable[[int], None], table_of: TableMaker = dict)
     return {
         b"cjson.encode": _to_json,
         b"cjson.decode": partial(_from_json, spend),
-        b"cmsgpack.pack": lambda *values: b"".join(map(_to_msgpack, values)),
+        b"cmsgpack.pack": lambda *values: b"".join(map(to_msgpack, values)),
         b"cmsgpack.unpack": lambda packed: tuple(value for _, value in _from_msgpack(spend, table_of, packed)),
         b"cmsgpack.unpack_one": lambda packed, offset=0: next(
             _from_msgpack(spend, table_of, packed, int(offset or 0)), -1
@@ -232,5 +234,5 @@ def library_functions(spend: Callable[[int], None], table_of: TableMaker = dict)
         b"struct.pack": partial(_pack, spend),
         b"struct.unpack": partial(_unpack, spend),
         b"struct.size": lambda layout: sum(size for _, size, _ in _fields(spend, layout)),
-        **{f"bit.{name}".encode(): partial(_on_words, operation) for name, operation in _BIT.items()},
+        **{f"bit.{name}".encode(): partial(_on_words, operation) for name, operation in BIT.items()},
     }

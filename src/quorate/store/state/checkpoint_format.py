@@ -84,7 +84,9 @@ def pack_reply(reply: Reply) -> Any:
     match reply:
         case Coordinate():
             return [_COORDINATE, float(reply)]
-        case None | bytes() | int() | float():
+        case bytes():
+            return bytes(reply)  # a repeated request gets a script's `BigNumber` or `VerbatimText` as a string
+        case None | int() | float():
             return reply
         case list():
             return [_KEYED_ROWS if isinstance(reply, KeyedRows) else _LIST, [pack_reply(item) for item in reply]]

@@ -8,11 +8,12 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from quorate.store.limits import SCRIPT_COUNT_MAX
+from quorate.store.lua.calls import to_reply
 from quorate.store.lua.host import ARGUMENT_ERRORS, STEPS_PER_ELEMENT, Host, refusal_of, syntax_refusal
 from quorate.store.lua.libraries import NULL, ScriptError, check_depth, library_functions
 from quorate.store.lua.translated.basics import Basics, Mathematics, Tables
 from quorate.store.lua.translated.runtime import DEPTH_MAX, Runtime, Values
-from quorate.store.lua.translated.statements import translate
+from quorate.store.lua.translated.statements import Dialect, Statements, translate
 from quorate.store.lua.translated.strings import Strings
 from quorate.store.lua.translated.values import SHORT_BYTES_MAX, Table, plain_key
 from quorate.store.reply import Reply
@@ -78,30 +79,42 @@ class Script(NamedTuple):
 class Engine(Host):
     """Compiles and runs scripts. No result and no cost depends on the scripts that it ran before."""
 
+    _RUNTIME = Runtime
+
     def __init__(self, store: "KeyValueStore") -> None:
         super().__init__(store)
         self._functions |= library_functions(self._spend, self._plain_table)
-        self._runtime = runtime = Runtime(lambda step_count: self._store.spend(step_count // STEPS_PER_ELEMENT))
+        self._runtime = self._RUNTIME(lambda step_count: self._store.spend(step_count // STEPS_PER_ELEMENT))
+        self._globals = self._make_globals()
+        self._globals.hash[b"_G"] = self._globals
+        # Running a script of the replicated cache does not pay for compiling it, so it must stay here. At most as many
+        # older scripts and as many newer ones can have been used since it was loaded.
+        self.compile = lru_cache(2 * SCRIPT_COUNT_MAX)(self._compile)
+        self.compile_unkept = lru_cache(_UNKEPT_COUNT_MAX)(self._compile)
+
+    def _make_globals(self) -> Table:
+        runtime = self._runtime
         self._basics = Basics(runtime)
         libraries: dict[bytes, dict[bytes, Any]] = {
             b"string": Strings(runtime).functions(),
             b"table": Tables(runtime).functions(),
             b"math": {**Mathematics(runtime).functions(), b"huge": math.inf, b"pi": math.pi},
             b"cjson": {b"null": NULL},
-            b"redis": {**_REDIS_CONSTANTS, b"replicate_commands": lambda *_: (True,), b"set_repl": self._set_repl},
+            b"redis": self._constants_of_redis(),
         }
         for name in self._functions:
             library, _, field = name.partition(b".")
             libraries.setdefault(library, {})[field] = partial(self._call_host, name)
-        tables = {name: _readonly(content) for name, content in libraries.items()}
+        tables = {name: readonly(content) for name, content in libraries.items()}
         runtime.strings = tables[b"string"]
         names = {**self._basics.functions(), **tables, b"server": tables[b"redis"], b"_VERSION": b"Lua 5.1"}
-        self._globals = _readonly(names, self._missing_global)
-        self._globals.hash[b"_G"] = self._globals
-        # Running a script of the replicated cache does not pay for compiling it, so it must stay here. At most as many
-        # older scripts and as many newer ones can have been used since it was loaded.
-        self.compile = lru_cache(2 * SCRIPT_COUNT_MAX)(self._compile)
-        self.compile_unkept = lru_cache(_UNKEPT_COUNT_MAX)(self._compile)
+        return readonly(names, self._missing_global)
+
+    def _constants_of_redis(self) -> dict[bytes, Any]:
+        return {**_REDIS_CONSTANTS, b"replicate_commands": lambda *_: (True,), b"set_repl": self._set_repl}
+
+    def _dialect(self, _source: bytes, /) -> Dialect:
+        return Statements
 
     def _compile(self, source: bytes) -> Script:
         if problem := self._runtime.native.syntax_error(source):
@@ -109,7 +122,7 @@ class Engine(Host):
         names: dict[str, Any] = {"R": self._runtime, "G": self._globals, "Table": Table, "DEPTH_MAX": DEPTH_MAX}
         names["__builtins__"] = {builtin.__name__: builtin for builtin in (bytes, callable, float, len, type)}
         with _STACK_ROOM:
-            code, lines, size_bytes = translate(source)
+            code, lines, size_bytes = translate(source, self._dialect(source))
             exec(compile(code, "<script>", "exec", dont_inherit=True), names)
         return Script(names["f0"](), lines, max(size_bytes // _CODE_BYTES_PER_ELEMENT - len(source), 0))
 
@@ -120,19 +133,23 @@ class Engine(Host):
     def _execute(self, script: Script, keys: list[bytes], arguments: list[bytes]) -> Reply:
         runtime, names = self._runtime, self._globals.hash
         runtime.reset(script.lines)
-        names[b"KEYS"], names[b"ARGV"] = Table(keys), Table(arguments)
+        names[b"KEYS"], names[b"ARGV"] = runtime.listed(keys), runtime.listed(arguments)
         try:
             with _STACK_ROOM:
                 try:
                     result, is_ok = (*script.function()[:1], None)[0], True
                 except ScriptError as error:
                     result, is_ok = error.args[0], False
-                plain = self._to_plain(result, 0)
+                convert = self._reply_to(result)
         finally:
             del names[b"KEYS"], names[b"ARGV"]
             self._basics.serial_numbers.clear()
         runtime.settle()
-        return self._reply(plain, is_ok=is_ok)
+        return self._checked(convert(), is_ok=is_ok)
+
+    def _reply_to(self, result: Any) -> Callable[[], Reply]:
+        """Pay for a reply. The function makes it, once the script is known to be within its budget."""
+        return partial(to_reply, self._to_plain(result, 0), self._protocol)
 
     def _missing_global(self, _table: Table, name: Any) -> NoReturn:
         shown = (self._runtime.to_text(name) or b"?")[:200].decode("latin-1")
@@ -222,7 +239,8 @@ class Engine(Host):
         return null if value is None else value if type(value) is bool else float(value)
 
 
-def _readonly(content: dict[bytes, Any], on_missing: Callable[..., Values] | None = None) -> Table:
+def readonly(content: dict[bytes, Any], on_missing: Callable[..., Values] | None = None) -> Table:
+    """Return a table that scripts share."""
     table, meta = Table([]), Table([])
     table.hash, table.meta, table.is_readonly = content, meta, True
     meta.hash = {b"__metatable": False} | ({} if on_missing is None else {b"__index": on_missing})

@@ -79,7 +79,8 @@ class Expressions(Writer, ABC):
 
     def expression(self, above: int = 0) -> Operand:
         """Translate an expression whose operators have a precedence above the given one."""
-        left = self._unary(self.take()) if self.next in ("not", "-", "#") else self._simple()
+        is_unary = self.next in ("not", "-", "#")
+        left = self._unary(self.take(), self.value(_UNARY_PRECEDENCE)) if is_unary else self._simple()
         while (level := _PRECEDENCE.get(self.next, 0)) > above:
             symbol, left = self.take(), self.single(left)
             if symbol in ("and", "or"):
@@ -98,8 +99,7 @@ class Expressions(Writer, ABC):
                 left = self._arithmetic(symbol, left, self.value(level - (symbol == "^")))
         return left
 
-    def _unary(self, symbol: str) -> Operand:
-        operand = self.value(_UNARY_PRECEDENCE)
+    def _unary(self, symbol: str, operand: Operand) -> Operand:
         code = operand.code
         if symbol == "not":
             return self.compute(f"not ({operand.truth})", "bool")
@@ -182,10 +182,11 @@ class Expressions(Writer, ABC):
                 self.take()
                 fields += key, self.value()
             _ = self.accept(",") or self.accept(";")
+        return self.compute(self._table(items, fields), "", 20 + 4 * len(items) + 2 * len(fields))
+
+    def _table(self, items: list[Operand], fields: list[Operand]) -> str:
         code = f"Table([{listed(items)}])"
-        if fields:
-            code = f"R.fill({code}, ({listed(fields)}))"
-        return self.compute(code, "", 20 + 4 * len(items) + 2 * len(fields))
+        return f"R.fill({code}, ({listed(fields)}))" if fields else code
 
     def name(self) -> Field | Variable:
         """Translate the name of a variable."""

@@ -35,7 +35,7 @@ local function sort(count, is_less)
   return pcall(table.sort, order, function(a, b) return is_less(a, b) or false end), order
 end
 
-return syntax_error, key_order, sort
+return syntax_error, key_order, sort, function(source) return string.dump(loadstring(" " .. source, "")) end
 """
 
 
@@ -44,7 +44,7 @@ class NativeLua:
 
     def __init__(self) -> None:
         self._lua = lua51.LuaRuntime(encoding=None, register_eval=False, register_builtins=False)
-        self._syntax_error, self._key_order, self._sort = self._lua.execute(_SOURCE)
+        self._syntax_error, self._key_order, self._sort, self._bytecode = self._lua.execute(_SOURCE)
 
     def syntax_error(self, source: bytes) -> bytes | None:
         """Return why a script is not valid Lua."""
@@ -52,6 +52,10 @@ class NativeLua:
         if problem == b"not enough memory":
             raise MemoryError
         return problem
+
+    def bytecode(self, source: bytes) -> bytes:
+        """Return what Lua compiles a valid script to."""
+        return bytes(self._bytecode(source))
 
     def key_order(self, keys: list[Any], field_count: int) -> tuple[int, ...]:
         """Return the positions of keys in the order of `pairs`. The first `field_count` were in a constructor."""

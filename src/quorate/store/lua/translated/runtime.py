@@ -58,7 +58,7 @@ def power(base: float, exponent: float) -> float:
         return math.copysign(math.inf, base) if exponent % 2 == 1 else math.inf
 
 
-_ARITHMETIC: Final[dict[str, tuple[Callable[[float, float], float], bytes]]] = {
+ARITHMETIC: Final[dict[str, tuple[Callable[[float, float], float], bytes]]] = {
     "+": (operator.add, b"__add"),
     "-": (operator.sub, b"__sub"),
     "*": (operator.mul, b"__mul"),
@@ -178,7 +178,7 @@ class Runtime:
 
     def calculate(self, symbol: str, left: Any, right: Any, left_label: str, right_label: str) -> Any:
         """Return the result of an arithmetic operator."""
-        operation, event = _ARITHMETIC[symbol]
+        operation, event = ARITHMETIC[symbol]
         self.credit -= 6
         if type(left) is type(right) is float:
             return operation(left, right)
@@ -370,6 +370,10 @@ class Runtime:
                 return
             table, label = handler, ""
         self.fail("loop in settable")
+
+    def listed(self, items: list[Any]) -> Table:
+        """Return a table with these items."""
+        return Table(items)
 
     def fill(self, table: Table, fields: Values) -> Table:
         """Add the keys and values of a constructor. Its items without a key have precedence."""

@@ -4,12 +4,12 @@ A function pays for its lines when it is called, a loop in each round, and a lon
 takes any number of arguments and returns a tuple.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from quorate.store.lua.translated.expressions import CALL_STEP_COUNT, Expressions, Field, Variable, listed
-from quorate.store.lua.translated.tokens import tokens_of
+from quorate.store.lua.translated.tokens import Token, tokens_of
 from quorate.store.lua.translated.writer import NIL, Function, Operand, Usage
 
 _BLOCK_ENDS: Final = ("end", "else", "elseif", "until", "eof")
@@ -30,23 +30,30 @@ class Translation(NamedTuple):
     size_bytes: int
 
 
-def translate(source: bytes) -> Translation:
+Dialect: TypeAlias = Callable[[list[Token], Usage], "Statements"]
+
+
+def translate(source: bytes, dialect: Dialect) -> Translation:
     """Translate a script that has no syntax error. Raise CommandError if it is too complex. Complexity: O(bytes)."""
     tokens, usage = tokens_of(source), Usage()
-    translation = _Statements(tokens, usage).script()
+    translation = dialect(tokens, usage).script()
     if usage.assigned or usage.captured or any(token.text == "arg" for token in tokens):
-        return _Statements(tokens, usage).script()
+        return dialect(tokens, usage).script()
     return translation
 
 
-class _Statements(Expressions):
+class Statements(Expressions):
+    """The translator of format 3."""
+
     def script(self) -> Translation:
+        """Translate all tokens."""
         self.grow(_TOKEN_BYTES * len(self._tokens))
         self._function([], has_rest=False)
         code = "\n".join(" " * indent + code for indent, code, _ in self.finished)
         return Translation(code, [line for _, _, line in self.finished], self.size_bytes)
 
     def closure(self, *, is_method: bool = False) -> Operand:
+        """Translate the parameters and the body of a function."""
         names, has_rest = ["self"] * is_method, False
         self.take()
         while not self.accept(")"):
@@ -56,7 +63,13 @@ class _Statements(Expressions):
                 names.append(self.take())
         maker, upvalue_count = self._function(names, has_rest=has_rest)
         self.take()
-        return self.compute(maker, "", 24 + 6 * upvalue_count + len(names))
+        return self.compute(self._closure(maker, upvalue_count), "", 24 + 6 * upvalue_count + len(names))
+
+    def _closure(self, maker: str, _upvalue_count: int, /) -> str:
+        return maker
+
+    def _rest_table(self) -> str:
+        return "R.fill(Table([*R.spread(rest)]), (b'n', float(len(rest))))"
 
     def _function(self, names: list[str], *, has_rest: bool) -> tuple[str, int]:
         """Translate a body. Return the call that makes a closure of it, and the number of its upvalues."""
@@ -72,7 +85,7 @@ class _Statements(Expressions):
                 self.initialize(variable, f"v{variable}")
             if has_rest and (variable := self.declare("arg")) in self.usage.named:  # as in Lua 5.0
                 self.emit("R.charge(32)")
-                self.initialize(variable, "R.fill(Table([*R.spread(rest)]), (b'n', float(len(rest))))")
+                self.initialize(variable, self._rest_table())
             self._block()
             self.emit("R.depth -= 1; return ()")
             function.step_count += len(function.names) // 8 + len(function.upvalues) // 4

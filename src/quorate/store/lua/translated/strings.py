@@ -10,7 +10,7 @@ from quorate.store.lua.translated.matching import Matcher, PatternError
 from quorate.store.lua.translated.runtime import Values
 from quorate.store.lua.translated.values import Table, is_true, type_name
 
-_SPECIAL: Final = re.compile(rb"[\^$*+?.(\[%-]")
+SPECIAL: Final = re.compile(rb"[\^$*+?.(\[%-]")
 _DIRECTIVE: Final = re.compile(rb"%([-+ #0]{0,5})(\d{0,2})(\.\d{0,2})?(.?)", re.DOTALL)
 _REFERENCE: Final = re.compile(rb"%(.)", re.DOTALL)
 _QUOTED: Final = ((b"\\", b"\\\\"), (b'"', b'\\"'), (b"\n", b"\\\n"), (b"\r", b"\\r"), (b"\0", b"\\000"))
@@ -130,7 +130,7 @@ class Strings(Library):
         subject, pattern = self.text(subject, 1, "find"), self.text(pattern, 2, "find")
         start = self._start(subject, first, "find")
         self.runtime.charge(16 + len(pattern) // 4)
-        if is_true(plain) or not _SPECIAL.search(pattern):
+        if is_true(plain) or not SPECIAL.search(pattern):
             self.runtime.charge((len(subject) - start) * (len(pattern) // 256))
             found = subject.find(pattern, start)
             self.runtime.charge(((len(subject) if found < 0 else found) - start) * min(8 + len(pattern), 256) // 128)

@@ -12,7 +12,7 @@ from quorate.store.lua.libraries import NULL
 
 SHORT_BYTES_MAX: Final = 64
 """Comparing strings up to this length costs nothing extra."""
-_NUMBER: Final = re.compile(
+NUMBER: Final = re.compile(
     rb"[+-]?(?:(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?|inf(?:inity)?|nan"
     rb"|(0x(?:[\da-f]++\.?[\da-f]*+|\.[\da-f]++)(?:p[+-]?\d++)?))",
     re.IGNORECASE,
@@ -22,7 +22,18 @@ _NUMBER: Final = re.compile(
 class Table:
     """A table. The keys 1 to n are in `array`, where None is a hole. The key n + 1 is in `hash` only if `is_split`."""
 
-    __slots__ = ("array", "empty_count", "field_count", "hash", "is_readonly", "is_split", "meta", "order", "positions")
+    __slots__ = (
+        "array",
+        "empty_count",
+        "field_count",
+        "hash",
+        "is_readonly",
+        "is_split",
+        "meta",
+        "nodes",
+        "order",
+        "positions",
+    )
 
     def __init__(self, array: list[Any]) -> None:
         self.array = array
@@ -36,6 +47,8 @@ class Table:
         # Once it was traversed: the keys of `hash`, also removed ones, and the position of each.
         self.order: list[Any] | None = None
         self.positions: dict[Any, int]
+        # From format 4 on, `exact.nodes.Nodes` take the place of those two.
+        self.nodes: Any = None
         # This many places at the start of `array` and `order` are known to be empty.
         self.empty_count = 0
 
@@ -66,7 +79,7 @@ def plain_key(key: Any) -> Any:
 def parse_number(text: bytes) -> float | None:
     """Return the number in a string, as C's strtod reads it; None if there is none. Complexity: O(bytes)."""
     text = text.partition(b"\0")[0].strip()
-    match = _NUMBER.fullmatch(text)
+    match = NUMBER.fullmatch(text)
     if match is None:
         return None
     try:

@@ -29,6 +29,9 @@ class Operand(NamedTuple):
     kind: str = ""
     # What error messages call it, such as "local 'x'".
     label: str = ""
+    # For `exact`: its value if it is a constant number / the local variable that it was copied from.
+    number: float | None = None
+    variable: int | None = None
 
     @property
     def is_literal(self) -> bool:
@@ -53,6 +56,8 @@ class Usage:
     named: set[int] = field(default_factory=set)
     assigned: set[int] = field(default_factory=set)
     captured: set[int] = field(default_factory=set)
+    # For `exact`: the numbers of the functions that use `...`.
+    spreading: set[int] = field(default_factory=set)
 
 
 @dataclass(slots=True)
