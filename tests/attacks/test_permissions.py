@@ -225,7 +225,9 @@ def test_scripts_are_a_permission_and_can_be_pinned(secured):
         await check_table(await site.user(f"~* &* +@all script={digest}"), table)
 
 
-def test_loops_and_patterns_in_scripts_are_stopped(secured):
+def test_loops_and_patterns_in_scripts_are_stopped(secured, monkeypatch):
+    monkeypatch.setattr("quorate.store.limits.LONG_ELEMENT_COUNT_MAX", 300_000)
+
     @secured()
     async def _(site):
         for script in ("while true do end", "string.find(('a'):rep(99), ('a*'):rep(20) .. 'b')"):

@@ -93,6 +93,11 @@ class Applying:
         self.applied_bytes = self.own_bytes = 0
         # Returns whether the next entry must wait.
         self.is_held: Callable[[], bool] = lambda: False
+        # Whether the state runs a long command in slices. Until its end, no entry is applied and no read served.
+        self.is_suspended = False
+        self._resumed = asyncio.Event()
+        # How much longer than usual requests may take, because they have waited for such commands.
+        self.excused_ns = 0
         # Set if the first release has created the log.
         self.earlier: EarlierMeaning | None = None
         # Called between two entries, if set.
@@ -105,7 +110,9 @@ class Applying:
         self._is_stopped = False
 
     def __bool__(self) -> bool:
-        return not self._is_stopped and (self.unfinished is not None or (bool(self.entries) and not self.is_held()))
+        if self._is_stopped or self.is_suspended:
+            return False
+        return self.unfinished is not None or (bool(self.entries) and not self.is_held())
 
     def add(self, entries: Sequence[Entry], now: Instant) -> None:
         """Queue entries that were committed."""
@@ -117,6 +124,12 @@ class Applying:
         """Stop applying entries."""
         self.entries.clear()
         self._is_stopped = True
+        self._resumed.set()
+
+    def resume(self) -> None:
+        """Continue after a long command."""
+        self.is_suspended = False
+        self._resumed.set()
 
     async def whole(self) -> None:
         """Wait until no entry is partly applied, so that the state matches an index and can be checkpointed.
@@ -124,10 +137,11 @@ class Applying:
         Raises:
             Stopped: the node stopped in the middle of an entry.
         """
-        while self.unfinished is not None:
+        while self.unfinished is not None or self.is_suspended:
             if self._is_stopped:
                 raise Stopped("the node stopped in the middle of an entry, which is replayed from the log")
-            await asyncio.sleep(0)
+            self._resumed.clear()
+            await (self._resumed.wait() if self.is_suspended else asyncio.sleep(0))
 
     def step(self) -> Applied | None:
         """Apply the next entry, or the next part of an unfinished one.

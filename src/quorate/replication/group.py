@@ -552,7 +552,7 @@ class Group:
 
     def serve_reads(self) -> None:
         """Serve the reads whose barrier is applied here."""
-        if not self.is_paused and not self._budget.spent_by:
+        if not (self.is_paused or self._budget.spent_by or self.applying.is_suspended):
             applied_index = self.state.applied_index - (self.applying.unfinished is not None)
             self.reads.serve(applied_index)
 
@@ -564,7 +564,7 @@ class Group:
     def _tick(self) -> None:
         now = self.env.clock.now()
         self.state.tidy()
-        self._expire(now)
+        self._expire(Instant(now - self.applying.excused_ns))
         for lane in (self._write_lane, self.reads.lane):
             lane.forget()
         if self._is_held:

@@ -183,8 +183,8 @@ class Reads:
             return True
         if batch.held:
             self.writes.wait()
-        elif not self._budget.spent_by:
-            batch.tick = self._ticker.tick()
+        elif batch.needs_tick:
+            batch.tick = self._ticker.tick() or batch.tick
         return False
 
     def expire(self, now: Instant) -> None:

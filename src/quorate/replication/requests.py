@@ -154,6 +154,8 @@ class ReadBatch:
     # Number of the TICK that advances log time for an expired key; 0: none. Once it is applied, only log time decides
     # about expiry, because this node's clock may be ahead of the leader's.
     tick: int = 0
+    # Whether `execute` has stopped at a read that needs one.
+    needs_tick: bool = False
     served_count: int = 0
     # The reply to the next read, while it waits for the writes that the read has asked for.
     held: list[Any] = field(default_factory=list)
@@ -167,11 +169,12 @@ class ReadBatch:
             self.served_count += 1
             yield self.held.pop()
         query, start = state.query, self.served_count
-        count = start
+        count, self.needs_tick = start, False
         try:
             for command, caller in zip(self.commands[start:], self.callers[start:], strict=True):
                 reply = command if caller.defers_reads else query(command, wall_ms)
                 if reply is needs_log:
+                    self.needs_tick = True
                     return
                 if writes:
                     self.held.append(reply)

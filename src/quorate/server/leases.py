@@ -41,8 +41,11 @@ class Leases:
         self._ends: dict[Key, tuple[Instant, int]] = {}
         self._queue: list[tuple[Instant, int, Key]] = []
 
-    def look(self, is_relied_on: Callable[[bytes], bool] = lambda _holder: False) -> None:
-        """Note renewals, and propose the end of overdue leases. Complexity: O(renewals + ends), amortized."""
+    def look(self, is_relied_on: Callable[[bytes], bool] = lambda _holder: False, excused_ns: int = 0) -> None:
+        """Note renewals, and propose the end of overdue leases. Complexity: O(renewals + ends), amortized.
+
+        `excused_ns` is the total time in which long commands have kept renewals waiting.
+        """
         renewals, self._state.renewals = self._state.renewals, {}
         if not self._group.is_leader:
             self._epoch = None
@@ -56,7 +59,7 @@ class Leases:
                 from quorate.store import etcd
 
                 renewals |= etcd.all_leases(self._state.spaces[SYSTEM_DB])
-        now = self._clock.now()
+        now = self._clock.now() - excused_ns
         for key, (lease_ms, index) in renewals.items():
             if lease_ms:
                 self._plan(key, Instant(now + milliseconds(lease_ms)), index)

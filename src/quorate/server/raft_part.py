@@ -48,6 +48,7 @@ from quorate.server.eviction import Evictor
 from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
+from quorate.server.long_commands import LongCommands
 from quorate.server.majorities import has_majority, missing_majority
 from quorate.server.memory import StoredSizes, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
@@ -61,10 +62,10 @@ from quorate.store import (
     NEEDS_LOG,
     Answer,
     Batch,
-    Caller,
     Command,
     FirstRelease,
     KeyValueStore,
+    NeedsLog,
     Reply,
     ReplyError,
     all_keys,
@@ -110,6 +111,7 @@ class Replica(Part):
         self.group = self._make_group()
         self.news = GroupNews(self.group)
         self.state.on_query_write = self.group.reads.writes.add
+        self._long = LongCommands(context, self.group, self.state, self._read_local)
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
         self.group.is_expiry_behind = lambda: self.state.is_expiry_behind or self.state.pages.has_work
@@ -212,6 +214,7 @@ class Replica(Part):
         """Fail pending requests and accept no more events."""
         self._catch_up.stop()
         self.group.stop()
+        self.state.slices.abandon()
 
     async def close(self) -> None:
         """Wait for running snapshots, and close the state."""
@@ -223,7 +226,7 @@ class Replica(Part):
     @property
     def lanes(self) -> Lanes:
         """Where the node sends the requests for this group."""
-        return Lanes(self.group.write, self.group.read, self._read_local)
+        return Lanes(self.group.write, self.group.read, self._long.read_local)
 
     def logged_commands(self, word: bytes) -> Iterator[Command]:
         """Yield the commands in the log whose entries contain a word, whether or not they are committed."""
@@ -237,15 +240,13 @@ class Replica(Part):
         assert reply is not NEEDS_LOG, "only the wall clock can be ahead of the log"
         return reply
 
-    def _read_local(self, command: Command, caller: Caller) -> None:
+    def _read_local(self, command: Command) -> Reply | NeedsLog:
         refusal = _WITNESS if self.is_witness else _PAUSED if self.group.is_paused else None
         try:
-            reply = ReplyError("UNREACHABLE", refusal) if refusal else self.query(command)
+            return ReplyError("UNREACHABLE", refusal) if refusal else self.state.query(command, 0)
         except StorageError as cause:
             self.context.fail(cause)
-            reply = ReplyError("UNREACHABLE", "the node's state cannot be read")
-        caller.complete(reply)
-        caller.flush()
+            return ReplyError("UNREACHABLE", "the node's state cannot be read")
 
     def end_turn(self) -> None:
         """Propose the writes and request a barrier for the reads of this turn."""
@@ -325,7 +326,8 @@ class Replica(Part):
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
         if not self._lock.locked():
             self._tentative.undo()
-        self._leases.look(self.context.relies_on_lease)
+        self._long.look()
+        self._leases.look(self.context.relies_on_lease, self._long.total_ns)
         self._throttle.look()
         self._evictor.look(self.context.config)
         self._catch_up.look()
@@ -431,6 +433,8 @@ class Replica(Part):
 
     async def _replace(self, sink: Sink, marker: SnapshotMarker) -> None:
         async with self._lock:
+            if self.state.slices.is_active:
+                await self.group.applying.whole()
             self._tentative.undo()
             if marker.index <= self.state.applied_index:
                 raise Refused("the log has already passed this snapshot")

@@ -21,6 +21,7 @@ from quorate.store import (
     all_tenures,
     decisions,
     keys_in_order,
+    limits,
     prefix_end,
 )
 
@@ -94,6 +95,7 @@ def open_state(
             cache_bytes_max=cache_bytes_max,
             group_count=group_count,
             group_place=group - 1,
+            long_element_count_max=limits.LONG_ELEMENT_COUNT_MAX,
         ),
     )
     state.set_initial_format(initial_format)

@@ -35,6 +35,11 @@ OLD_ARGUMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 SCRIPT_BYTES_MAX: Final = 128 * 1024
 SCRIPT_COUNT_MAX: Final = 500
 """Scripts in the cache; the oldest one is evicted first."""
+LONG_COMMANDS_FORMAT: Final = 4
+LONG_ELEMENT_COUNT_MAX: Final = 30_000_000
+"""The cost of a command that a node runs in slices: somewhat more than Redis does in a second."""
+LONG_STEP_ELEMENT_COUNT_MAX: Final = 10_000_000
+"""The cost of one step of it, such as a sort or a reply. All elements of a step are in memory together."""
 SHORTAGE_FORMAT: Final = 4
 SHORTAGE_KEY: Final = b"short-of-space"
 """While this system key exists, the first write of a script may not add data; see `server/short_writes.py`."""
@@ -102,6 +107,8 @@ class Limits:
     command_element_count_max: int = 250_000
     # The same for all expensive commands of one log entry; the rest are refused with OVERLOADED.
     entry_element_count_max: int = 1_000_000
+    # Above those two, a Redis command runs in slices, up to this cost; see `state/slices.py`. 0: it is refused.
+    long_element_count_max: int = 0
     # Bytes that one command or transaction stores by copying or padding, so without having them in its arguments.
     created_bytes_max: int = 64 * 1024 * 1024
     # Client sessions remembered; the least recently used one is evicted first.

@@ -6,11 +6,12 @@ import random
 import pytest
 
 from quorate.kernel import LogIndex
+from quorate.kernel.errors import Corrupt
 from quorate.store import OK, Command, KeyValueStore, Limits, MemoryBase, ReplyError, maxmemory, transaction
 from quorate.store.limits import PageLimits
 from quorate.store.state import eviction, eviction_ledger
 from quorate.store.state.eviction_ledger import counted_bytes
-from quorate.store.state.eviction_settings import KEY_BYTES, POLICIES
+from quorate.store.state.eviction_settings import KEY_BYTES, POLICIES, Usage
 from quorate.store.state.ordered_keys import keys_in_order, live_keys
 
 SYSTEM = 2
@@ -288,3 +289,11 @@ def test_replicas_with_different_caches_checkpoints_restarts_and_watchers_agree(
         assert steady.store.eviction.state.evicted_count > 0
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("db", [-1, 16])
+def test_a_checkpoint_with_a_limit_for_an_unknown_database_is_damaged(driven, db):
+    driven.store.eviction.state.usages[db] = Usage("allkeys-lru", 1, 1, 0, None, ceiling_bytes=1)
+    asyncio.run(driven.store.checkpoint())
+    with pytest.raises(Corrupt, match=f"database {db}"):
+        driven.restart()

@@ -124,7 +124,14 @@ class Copier:
         """Whether every row was found equal, and has not changed since."""
         source = self._source
         source.require_current()
-        return not (self._passes or self._written or source.changed or source.found or source.has_loose_pages)
+        has_work = self._passes or self._written or source.changed or source.found
+        return not has_work and source.is_readable and not source.has_loose_pages
+
+    async def wait_for_source(self) -> None:
+        """Wait until the source may be read, which it may until the next `await`."""
+        while not self._source.is_readable:  # noqa: ASYNC110  (it is rare, and several groups would have to report)
+            await asyncio.sleep(_RETRY_S)
+        self._source.require_current()
 
     async def catch_up(self, batch_count: int) -> None:
         """Finish the passes that are known now; then copy at most this many batches of changed rows."""
@@ -154,7 +161,7 @@ class Copier:
     async def _continue_pass(self) -> None:
         source, current = self._source, self._passes[0]
         found, stop = await self._target.scan(current.position, current.end, self._row_count)
-        source.require_current()
+        await self.wait_for_source()
         own = source.keys(current.position, stop, self._row_count + 1)
         keys = sorted({*own, *found})
         writes: Writes = {}
@@ -188,7 +195,7 @@ class Copier:
     async def _copy_changed(self) -> None:
         source = self._source
         found = await self._target.read(sorted({*self._written, *islice(source.changed, self._row_count)}))
-        source.require_current()
+        await self.wait_for_source()
         writes: Writes = {}
         size_bytes, is_full = 0, False
         for key, _time, old in found:

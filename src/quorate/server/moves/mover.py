@@ -113,11 +113,12 @@ class Mover:
             self._changes.watch(source.on_change)
             try:
                 copier, pause_s = Copier(source, target, self.status, row_count), FIRST_PAUSE_S
+                await copier.wait_for_source()
                 self._find_problems(source)
                 while not self._move.has_moved and not self.problems:
                     before_count = len(source.changed)
                     await copier.catch_up(0 if self.status.state == "copying" else _BATCH_COUNT)
-                    source.require_current()
+                    await copier.wait_for_source()
                     self._find_problems(source)
                     self.status.behind_count = len(source.changed)
                     if self.status.state == "copying" or self.problems:

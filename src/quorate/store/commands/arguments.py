@@ -214,7 +214,7 @@ def draw(space: Space, count: int, bound: int) -> list[int]:
         space.store.spend(ORDERED * count)
         return stream.sample(count, bound)
     space.store.spend(-ORDERED * count)
-    return [stream.below(bound) for _ in range(-count)]
+    return [stream.below(bound) for _ in space.slices.paced(range(-count))]
 
 
 class _Indexed(Protocol[T_co]):

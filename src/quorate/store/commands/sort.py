@@ -110,7 +110,7 @@ def _sorted(space: Space, options: _Options, elements: list[bytes]) -> list[byte
         keys = {element: element if by is None else _look_up(space, by, element) for element in elements}
         order = {element: (key is not None, key or b"") for element, key in keys.items()}
         return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
-    weights = {element: _weight(space, options, element) for element in elements}
+    weights = {element: _weight(space, options, element) for element in space.slices.paced(elements)}
     return sorted(elements, key=lambda element: (weights[element], element), reverse=options.is_descending)
 
 
@@ -167,7 +167,9 @@ def _sort(space: Space, args: list[bytes], *, takes_store: bool) -> Reply:
     chosen = _chosen(space, options, args[1])
     space.store.spend(ORDERED * len(chosen) * len(options.patterns))
     found: list[bytes | None] = [
-        _look_up(space, pattern, element) for element in chosen for pattern in options.patterns or [b"#"]
+        _look_up(space, pattern, element)
+        for element in space.slices.paced(chosen)
+        for pattern in options.patterns or [b"#"]
     ]
     if options.target is None:
         return list(found)

@@ -1,5 +1,6 @@
 """Sorted sets: add, remove, look up and pop members with scores."""
 
+from itertools import islice
 from math import isnan
 from typing import cast
 
@@ -26,6 +27,8 @@ from quorate.store.state.values import SortedSet
 command = family("sortedset", Where.ORDERED)
 
 _FLAGS = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
+# A long command cannot pause while it sorts. The number decides the stored pages; no other command reaches it.
+_SORTED_COUNT_MAX = 65_536
 
 
 def _sum(old: float, increment: float) -> float:
@@ -35,7 +38,7 @@ def _sum(old: float, increment: float) -> float:
     return score
 
 
-def _zadd_flags(args: list[bytes]) -> tuple[set[bytes], list[tuple[float, bytes]]]:
+def _zadd_flags(space: Space, args: list[bytes]) -> tuple[set[bytes], list[tuple[float, bytes]]]:
     """Parse the options and the (score, member) pairs of ZADD."""
     flags: set[bytes] = set()
     position = 2
@@ -51,7 +54,8 @@ def _zadd_flags(args: list[bytes]) -> tuple[set[bytes], list[tuple[float, bytes]
         raise CommandError("ERR", "GT, LT, and/or NX options at the same time are not compatible")
     if b"INCR" in flags and len(rest) > 2:
         raise CommandError("ERR", "INCR option supports a single increment-element pair")
-    return flags, [(real(score), member) for score, member in zip(rest[::2], rest[1::2], strict=True)]
+    pairs = space.slices.paced(zip(rest[::2], rest[1::2], strict=True))
+    return flags, [(real(score), member) for score, member in pairs]
 
 
 def _is_kept(flags: set[bytes], old: float | None, score: float) -> bool:
@@ -61,11 +65,13 @@ def _is_kept(flags: set[bytes], old: float | None, score: float) -> bool:
     return b"NX" in flags or (b"GT" in flags and score <= old) or (b"LT" in flags and score >= old)
 
 
-def _set_scores(value: SortedSet, scores: dict[bytes, float], olds: dict[bytes, float | None]) -> None:
+def _set_scores(space: Space, value: SortedSet, scores: dict[bytes, float], olds: dict[bytes, float | None]) -> None:
     if value.is_paged:
-        cast("PagedSortedSet", value).update(scores, olds)
+        pairs = iter(scores.items())
+        while portion := dict(islice(pairs, _SORTED_COUNT_MAX)):
+            cast("PagedSortedSet", value).update(portion, olds)
         return
-    for member, score in scores.items():
+    for member, score in space.slices.paced(scores.items()):
         # Adding 0 makes a negative zero positive. In Redis, the encoding decides whether the sign is kept.
         value.set(member, score + 0.0)
 
@@ -78,7 +84,7 @@ def _add_one(space: Space, key: bytes, score: float, member: bytes) -> int:
     grown_bytes = check_growth(space, key, len(member) if old is None else 0)
     if old != score:
         space.keep(value, (member,))
-        _set_scores(value, {member: score}, {member: old})
+        _set_scores(space, value, {member: score}, {member: old})
         space.save(key, value, grown_bytes)
     return int(old is None)
 
@@ -89,7 +95,7 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         space.store.spend(ARGUMENT * len(args))
     elif len(args) == 4 and args[2].upper() not in _FLAGS:
         return _add_one(space, args[1], real(args[2]), args[3])
-    flags, pairs = _zadd_flags(args)
+    flags, pairs = _zadd_flags(space, args)
     value = space.mutable(args[1], SortedSet)
     check_elements(space, (member for _, member in pairs), len(value) + len(pairs))
     score_of = value.scores.get
@@ -104,12 +110,12 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         if _is_kept(flags, old, score):
             return None
         if old != score:
-            _set_scores(value, {member: score}, olds)
+            _set_scores(space, value, {member: score}, olds)
             space.save(args[1], value, grown_bytes)
         return score
     added_count = updated_count = 0
     changed: dict[bytes, float] = {}
-    for score, member in pairs:
+    for score, member in space.slices.paced(pairs):
         old = changed.get(member, olds[member])
         if _is_kept(flags, old, score) or old == score:
             continue
@@ -117,7 +123,7 @@ def _zadd(space: Space, args: list[bytes]) -> Reply:
         added_count += old is None
         updated_count += old is not None
     if changed:
-        _set_scores(value, changed, olds)
+        _set_scores(space, value, changed, olds)
         space.save(args[1], value, grown_bytes)
     return added_count + updated_count if b"CH" in flags else added_count
 

@@ -92,6 +92,11 @@ class MoveSource:
         # A snapshot replaces the page space. A step of the clock changes the dates of expiry.
         return [(state.pages, state.log_time.offset_ms, state.log_time.step_count) for state in self._states]
 
+    @property
+    def is_readable(self) -> bool:
+        """Whether no group is in the middle of a long command."""
+        return not any(state.slices.is_active for state in self._states)
+
     def require_current(self) -> None:
         """Raise OutdatedError unless `changed` is complete. Call it after each wait, before anything is read."""
         is_busy = self._is_paused() or any(state.log_time.sweeps for state in self._states)

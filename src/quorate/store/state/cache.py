@@ -22,6 +22,7 @@ class Cache:
     def __init__(self, spaces: "list[Space]", leaves: OpenLeaves, bytes_max: int) -> None:
         self._spaces = {space.db: space for space in spaces}
         self._leaves = leaves
+        self._slices = spaces[0].slices
         self.bytes_max = bytes_max
         # An OrderedDict, because finding the first key of a plain dict is slow after many deletions at the front.
         self._sizes: OrderedDict[bytes, int] = OrderedDict()
@@ -43,10 +44,12 @@ class Cache:
         return has_room or self._spaces[db].prefix + key in self._sizes
 
     def trim(self) -> None:
-        """Evict clean values until the rest is within the limits, and pack leaves. No command may be running.
+        """Evict the clean values above the limits, and pack leaves. Only a long command may be running.
 
         Complexity: O(1) amortised over `note_clean`.
         """
+        if self._slices.is_active:
+            return
         if self._leaves.names:
             self._leaves.trim(self.bytes_max // CACHE_BYTES_PER_LEAF)
         while self.clean_bytes > self.bytes_max or len(self._sizes) > _KEY_COUNT_MAX:

@@ -38,6 +38,7 @@ _LOOKUP_ROW_COUNT: Final = 20
 
 def _freeze(store: "KeyValueStore") -> Meta:
     """Set the changed keys aside; return the current metadata, with replies not packed yet."""
+    assert not store.slices.is_active, "no command is half done"
     for space in store.all_spaces:
         assert space.frozen is None, "one checkpoint at a time"
         space.frozen, space.dirty = space.dirty, {}

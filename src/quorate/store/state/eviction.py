@@ -14,6 +14,7 @@ so the limit holds at any rate of writes. Sizes change only between commands: a 
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Final
 
+from quorate.kernel.errors import Corrupt
 from quorate.store.command import COMMANDS, StoreCommand, keys_of, needs_format
 from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.eviction_ledger import STEP_KEY_COUNT, Ledger, rows_of, write_row
@@ -61,9 +62,11 @@ class Eviction:
         self._checks_script = False
 
     def load(self, state: EvictionState) -> None:
-        """Continue from the metadata of a checkpoint."""
+        """Continue from the metadata of a checkpoint. Raise Corrupt."""
         self.state = state
         for db, usage in state.usages.items():
+            if not 0 <= db < len(self._store.spaces):
+                raise Corrupt(f"the checkpoint has a `maxmemory` for database {db}, which does not exist")
             self._attach(db, usage)
 
     def _attach(self, db: int, usage: Usage | None) -> None:
@@ -78,7 +81,7 @@ class Eviction:
     def execute(self, spec: StoreCommand, space: Space, args: list[bytes]) -> Reply:
         """Run a command unless it lacks memory, and note the keys that it reads."""
         checked_script, is_outermost = self._checks_script, not self._depth
-        if is_outermost:
+        if is_outermost and not self._store.is_querying:
             self._revision = self._store.revision
         if spec.is_write and (is_outermost or checked_script):
             if self.lacks_memory(spec, space.db, args):

@@ -143,7 +143,7 @@ class Ledger:
         state of a key decides what happens, and the order of the keys does not matter.
         """
         table, changed = self.space.table, self.changed
-        for key in changed:
+        for key in self.space.slices.paced(changed):
             if key in table and not key.startswith(SERVICE_PREFIX):
                 entry = table[key]
                 if entry is None:
@@ -152,7 +152,7 @@ class Ledger:
                     self._note_write(key, entry)
         changed.clear()
         if self.read_counts:
-            for key, count in self.read_counts.items():
+            for key, count in self.space.slices.paced(self.read_counts.items()):
                 self.note_reads(key, count)
             self.read_counts.clear()
 

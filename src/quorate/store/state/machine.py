@@ -23,7 +23,6 @@ from quorate.store.limits import (
     ORDERED,
     WIDE_ARG_COUNT,
     Limits,
-    remedy_for,
 )
 from quorate.store.random_stream import Stream
 from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
@@ -39,6 +38,7 @@ from quorate.store.state.page_space import PageSpace
 from quorate.store.state.removals import Removals
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans, keep_plan
 from quorate.store.state.sessions import Sessions
+from quorate.store.state.slices import NeedsSlicesError, Slices, too_expensive
 from quorate.store.state.space import Change, LeaseName, NeedsLogError, Space
 
 if TYPE_CHECKING:
@@ -102,6 +102,8 @@ class KeyValueStore:
         self.on_tenure: Callable[[bytes], None] = lambda _name: None
         # Called before a command does work that may take as long as an election timeout; the same rule applies.
         self.on_slow: Callable[[], None] = lambda: None
+        # Called when `slices` has a command; the same rule applies. The host or `proceed` runs it.
+        self.on_long: Callable[[], None] = lambda: None
         # Created for the first script.
         self.interpreter: Host | None = None
         # In ranges, what the current script may use.
@@ -135,10 +137,13 @@ class KeyValueStore:
         self.is_querying = False
         # Name and arguments of the current command.
         self.args: list[bytes] = []
+        # The command that was passed to `proceed` or `query`.
+        self._outermost: Command | None = None
+        self.slices = Slices(self)
         # Whether the command being applied has changed something.
         self.is_changed = False
         # Cost of the current command / of all commands since the caller last reset it.
-        self._command_element_count = self.element_count = 0
+        self.command_element_count = self.element_count = 0
         # What the current command has passed to `spend_created`.
         self._created_bytes = 0
         # Cost of the commands since the last checkpoint, which a restart repeats.
@@ -204,7 +209,7 @@ class KeyValueStore:
         """
         assert index > self.applied_index, "an entry is applied once"
         self.applied_index = index
-        self._draw_count = self._entry_element_count = 0
+        self._draw_count = self._entry_element_count = self.slices.entry_element_count = 0
         self.stamp_ms = time_ms & STAMP_MS_MASK
         if self.format >= 3 and time_ms:
             self.time_ms = self.log_time.advance(time_ms, self.time_ms, self.revision)
@@ -220,6 +225,8 @@ class KeyValueStore:
 
     def proceed(self, commands: Sequence[Command]) -> list[Reply]:
         """Apply the remaining commands of the latest entry; see `apply`."""
+        if self.slices.has_write:
+            return self.slices.continue_write()
         start_count = self.element_count
         self._stop_count = start_count + SLICE_ELEMENT_COUNT
         replies: list[Reply] = []
@@ -241,14 +248,21 @@ class KeyValueStore:
             ):
                 replies.append(OK)
             else:
-                self._command_element_count = self._created_bytes = 0
-                self._is_admitted = False
-                if self.is_expiry_behind and self.format >= 3:
-                    replies.append(self._run_and_expire(command))
-                else:
-                    replies.append(self.run(command) if command.key is None else self._run_once(command, command.key))
+                self.command_element_count = self._created_bytes = 0
+                self._is_admitted, self._outermost = False, command
+                try:
+                    if self.is_expiry_behind and self.format >= 3:
+                        reply = self._run_and_expire(command)
+                    else:
+                        reply = self.run(command) if command.key is None else self._run_once(command, command.key)
+                except NeedsSlicesError:
+                    self.revision, self.is_changed = self.revision + self.is_changed, False  # keys may have expired
+                    self.slices.begin_write(partial(self._run_and_expire, command))
+                    break
+                replies.append(reply)
             if self.element_count > self._stop_count:
                 break
+        self._outermost = None
         self.applied_element_count += self.element_count - start_count
         self.cache.trim()
         return replies
@@ -260,7 +274,7 @@ class KeyValueStore:
     def _run_and_expire(self, command: Command) -> Reply:
         cell_count = len(self.expiries.heap)
         reply = self.run(command) if command.key is None else self._run_once(command, command.key)
-        if added_count := len(self.expiries.heap) - cell_count:
+        if self.is_expiry_behind and (added_count := len(self.expiries.heap) - cell_count):
             self._remove_due(added_count)
             if self.eviction.is_on:  # count the removals now, wherever the slice ends
                 self.eviction.end_command()
@@ -286,6 +300,7 @@ class KeyValueStore:
 
         Returns:
             The reply; or NEEDS_LOG if it accesses a key that has expired by the wall clock but not yet by log time.
+            Also NEEDS_LOG if it has become a long command: ask again with the same object when that has ended.
 
         Raises:
             StorageError: the base could not be read; the node must stop.
@@ -300,13 +315,19 @@ class KeyValueStore:
                 is_due = due_ms and (due_ms <= self.horizon_ms or due_ms <= wall_ms + self.log_time.offset_ms)
                 if not (is_due or self.moves.closed or self.eviction.is_on):
                     return value
-        self.is_querying = True
-        self._command_element_count = 0
+        if command is self.slices.read:
+            return self.slices.take_read()
+        self.is_querying, self.command_element_count, self._outermost = True, 0, command
         if wall_ms and (horizon_ms := wall_ms + self.log_time.offset_ms) > self.horizon_ms:
             self.horizon_ms = horizon_ms
         try:
             return self.run(command)
         except NeedsLogError:
+            return NEEDS_LOG
+        except NeedsSlicesError:
+            # It must not find out halfway that it needs the log.
+            if self.horizon_ms == self.time_ms or not 0 < (self.expiries.next_ms() or 0) <= self.horizon_ms:
+                self.slices.begin_read(command)
             return NEEDS_LOG
         finally:
             self.is_querying = False
@@ -337,7 +358,7 @@ class KeyValueStore:
                 reply = spec.handler(self.spaces[command.db], args)
         except CommandError as refused:
             reply = refused.reply
-        except (NeedsLogError, QuorateError, MemoryError, RecursionError):
+        except (NeedsLogError, NeedsSlicesError, QuorateError, MemoryError, RecursionError):
             raise  # these depend on the node, not only on the log
         except Exception as cause:
             # A defect in the command. The reply is the same on every replica. If the exception left this method, no
@@ -380,7 +401,7 @@ class KeyValueStore:
 
     def reset_cost(self) -> None:
         """Begin a command or transaction that is passed to `run`. `proceed` does the same without a call."""
-        self._command_element_count = self._created_bytes = 0
+        self.command_element_count = self._created_bytes = 0
         self._is_admitted = False
 
     def spend(self, element_count: int) -> None:
@@ -389,20 +410,19 @@ class KeyValueStore:
         Raises:
             CommandError: the total cost of the command or transaction is too high; or see `admit`.
         """
-        count = self._command_element_count + element_count
-        if count > self.limits.command_element_count_max:
-            raise CommandError(
-                "TOOLARGE",
-                f"command too expensive: costs at least {count}, the limit is {self.limits.command_element_count_max} "
-                f"(reading an element costs 1, a lookup 2, sorting 8); {remedy_for(self.args, self.format)}",
-            )
-        if count > EXPENSIVE_ELEMENT_COUNT:
+        count = self.command_element_count + element_count
+        if self.slices.is_running:
+            self.slices.spend(element_count, count)
+        elif count > self.limits.command_element_count_max:
+            self.slices.offer(self._outermost)
+            raise too_expensive(self, count, self.limits.command_element_count_max)
+        elif count > EXPENSIVE_ELEMENT_COUNT:
             if not self.is_querying:
                 self.admit()
                 self._entry_element_count += element_count
-            if count > SLOW_ELEMENT_COUNT >= self._command_element_count:
+            if count > SLOW_ELEMENT_COUNT >= self.command_element_count:
                 self.on_slow()
-        self._command_element_count = count
+        self.command_element_count = count
         self.element_count += element_count
 
     def spend_since_2(self, element_count: int) -> None:
@@ -435,7 +455,9 @@ class KeyValueStore:
         Raises:
             CommandError: the expensive commands of this entry have already reached their limit.
         """
-        if not self._is_admitted and self._entry_element_count > self.limits.entry_element_count_max:
+        is_spent = self._entry_element_count > self.limits.entry_element_count_max
+        if is_spent and not (self._is_admitted or self.slices.is_running):
+            self.slices.offer(self._outermost)
             raise CommandError(
                 "OVERLOADED", "too many expensive commands at once; this one was not executed, try again"
             )
@@ -469,6 +491,7 @@ class KeyValueStore:
             base: the new base; None: the same object with new content.
         """
         assert all(space.frozen is None for space in self.spaces), "no checkpoint is in progress"
+        self.slices.abandon()
         self._begin(base or self.base)
 
     def tidy(self) -> None:
@@ -476,7 +499,7 @@ class KeyValueStore:
 
         Complexity: O(1), a few milliseconds.
         """
-        if self.waste:
+        if self.waste and not self.slices.is_active:
             table = self.waste[-1]
             for _ in range(min(len(table), TIDY_KEY_COUNT)):
                 table.popitem()
@@ -486,9 +509,10 @@ class KeyValueStore:
     def next_expiry_ms(self) -> int | None:
         """Return when the next key expires, ms since 1970, to propose a TICK then; None if no key expires.
 
-        That is now while a sweep of log time, which may expire any key, or of unused pages is in progress.
+        That is now during a long command, and a sweep of unused pages or of log time, which may expire any key.
         """
-        due_ms = self.time_ms if self.log_time.sweeps or self.pages.has_work else self.expiries.next_ms()
+        is_unknown = self.log_time.sweeps or self.pages.has_work or self.slices.is_active
+        due_ms = self.time_ms if is_unknown else self.expiries.next_ms()
         return None if due_ms is None else self.log_time.to_date(due_ms)
 
     def needs_entry(self, stamp: int) -> bool:

@@ -41,6 +41,8 @@ OWNER: Final = b"o"
 WORK: Final = b"m"
 _STATE: Final = b"s"
 _STATE_FORMAT: Final = struct.Struct(">QQQ")
+# What a page counts for the length of a slice. A command uses one of its elements, or all.
+_PAGE_ELEMENT_COUNT: Final = 32
 
 
 class _State(NamedTuple):
@@ -92,6 +94,8 @@ class PageSpace(Space):
 
     def read(self, name: bytes) -> Page:
         """Return a page that the caller does not change."""
+        if self.slices.is_running:
+            self.slices.count(_PAGE_ELEMENT_COUNT)
         entry = self.table.get(name)
         if entry is None or type(entry.value) is not Page:
             entry = self.peek(name)
@@ -101,6 +105,8 @@ class PageSpace(Space):
 
     def change(self, name: bytes) -> Page:
         """Return a page that the caller changes in place."""
+        if self.slices.is_running:
+            self.slices.count(_PAGE_ELEMENT_COUNT)
         entry, undo = self.table.get(name), self.store.undo
         if entry is None or type(page := entry.value) is not Page:
             page = self.read(name)
@@ -115,6 +121,8 @@ class PageSpace(Space):
 
     def create(self, name: bytes, page: Page) -> None:
         """Add a page."""
+        if self.slices.is_running:
+            self.slices.count(_PAGE_ELEMENT_COUNT)
         self._write(name, page)
 
     def drop(self, name: bytes) -> None:

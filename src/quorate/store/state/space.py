@@ -103,6 +103,7 @@ class Space:
 
     def __init__(self, store: "KeyValueStore", db: int) -> None:
         self.store = store
+        self.slices = store.slices
         self.db = db
         self.prefix = bytes((db,))
         self.table: dict[bytes, Entry[Value] | None] = {}
@@ -151,6 +152,8 @@ class Space:
 
         Complexity: O(1), plus a read of the base if the key is not in memory.
         """
+        if self.slices.is_running:
+            self.slices.count()
         entry = self.table.get(key)
         if entry is None:
             entry = None if key in self.table else self._load(key)
@@ -225,7 +228,7 @@ class Space:
     def keep(self, value: Hash | Set | SortedSet | Group, members: Iterable[Any]) -> None:
         """Record the state of members that are about to change, if a transaction or script is running."""
         if self.store.undo is not None and not value.is_paged:
-            self.store.undo.steps += map(value.restorer, members)
+            self.store.undo.steps += map(value.restorer, self.slices.paced(members))
 
     def _keep_entry(self, key: bytes) -> None:
         entry = self.table.get(key)

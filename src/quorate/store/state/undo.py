@@ -45,11 +45,11 @@ class Undo:
         store, renewals = self._store, self._store.renewals
         store.undo, store.on_change, store.on_publish, store.renewals = self._outer
         if kind is not None:
-            for step in reversed(self.steps):
+            for step in store.slices.paced(reversed(self.steps)):
                 step()
             return
         if store.undo is not None:
             store.undo.steps += self.steps
         store.renewals.update(renewals)
-        for report in self._reports:
+        for report in store.slices.paced(self._reports):
             report()

@@ -1,0 +1,95 @@
+"""Runs the slices of a group's long commands (`store/state/slices.py`), and keeps clients away in the meantime."""
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.kernel import Duration, Instant, milliseconds
+from quorate.kernel.errors import StorageError
+from quorate.replication import Group
+from quorate.server.part import PartContext
+from quorate.store import NEEDS_LOG, Caller, Command, KeyValueStore, NeedsLog, Reply
+
+# A real event loop rounds it to its next turn. In the simulator it lets other events happen.
+_PAUSE: Final = Duration(100_000)
+_CHECKPOINT_POLL: Final = milliseconds(5)
+
+
+class LongCommands:
+    """The timer that runs slices, and the local reads that wait for them.
+
+    Args:
+        query: answers a local read; NEEDS_LOG if it has become a long command.
+    """
+
+    def __init__(
+        self, context: PartContext, group: Group, state: KeyValueStore, query: Callable[[Command], Reply | NeedsLog]
+    ) -> None:
+        self._context, self._group, self._state, self._query = context, group, state, query
+        self._clock = context.env.clock
+        # All the time that long commands have taken. It does not count against leases.
+        self.total_ns = 0
+        self._counted_at = Instant(0)
+        self._is_stepping = False
+        # Whether entries have been waiting since a long write, for the checkpoint that frees its memory.
+        self._is_saving = False
+        # The callers whose local reads wait, each with the position of its last one. Later ones must not overtake it.
+        self._waiting: dict[Caller, int] = {}
+        state.on_long = self._begin
+
+    def _begin(self) -> None:
+        self._group.applying.is_suspended = True
+        if not self._is_stepping:
+            self._is_stepping, self._counted_at = True, self._clock.now()
+            self._clock.call_after(_PAUSE, self._step)
+
+    def _step(self) -> None:
+        slices, applying = self._state.slices, self._group.applying
+        if self._group.is_stopped or self._context.failed.done():
+            applying.stop()
+            return
+        if can_step := slices.can_step:
+            self._context.links.announce_busy()  # a slice cannot end within a sort, or a collection of garbage
+            try:
+                slices.step()
+            except Exception as cause:  # noqa: BLE001  (the node stops, because its state is half changed)
+                problem = StorageError(f"cannot finish a command: {type(cause).__name__}")
+                self._context.fail(cause if isinstance(cause, StorageError) else problem)
+                applying.stop()
+                return
+        self._count()
+        if slices.is_active:
+            self._clock.call_after(_PAUSE if can_step else _CHECKPOINT_POLL, self._step)
+            return
+        self._is_stepping, self._is_saving = False, slices.has_write or self._is_saving
+        applying.resume()
+        self._group.serve_reads()
+        self._context.turn.ask()
+
+    def _count(self) -> None:
+        now = self._clock.now()
+        self.total_ns += now - self._counted_at
+        self._group.applying.excused_ns += now - self._counted_at
+        self._counted_at = now
+
+    def look(self) -> None:
+        """Return to the usual deadlines, once the requests that waited have had their own time."""
+        answered_count = self._group.reads.lane.answered_count
+        self._waiting = {caller: count for caller, count in self._waiting.items() if count > answered_count}
+        self._is_saving = self._is_saving and self._group.applying.is_held()
+        if self._is_stepping or self._is_saving or self._state.slices.has_write:
+            self._count()
+        elif self._clock.now() > self._counted_at + self._group.config.request_timeout:
+            self._group.applying.excused_ns = 0
+            if self._state.slices.read is not None:  # its client has left
+                self._state.slices.take_read()
+
+    def read_local(self, command: Command, caller: Caller) -> None:
+        """Answer a read from the applied state. If it is long or meets a long command, it waits as other reads do."""
+        lane = self._group.reads.lane
+        must_wait = self._state.slices.is_active or self._waiting.get(caller, 0) > lane.answered_count
+        if must_wait or (reply := self._query(command)) is NEEDS_LOG:
+            self._group.read(command, caller)
+            self._waiting[caller] = lane.accepted_count
+        else:
+            caller.complete(reply)
+            caller.flush()

@@ -1,0 +1,192 @@
+"""Long commands: those that cost too much for one turn of the event loop. From format 4 on, they run in slices.
+
+Every command first runs in one piece. One that reaches the limit for that has changed nothing, so it can begin again
+in a greenlet, with a much higher limit. The greenlet pauses every few milliseconds. Whether a command is long, and
+whether it is refused, follows from the log. Where it pauses may differ between replicas, and changes no result.
+
+During a pause the state is half changed, and the command holds references into it. So while `is_active` is true, the
+host applies no entry, serves no client, and begins no checkpoint, and the cache evicts nothing. The node itself may
+still query the keys of the cluster and of services, because the commands that maintain them are never long.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from quorate.kernel import marks
+from quorate.store.command import Command
+from quorate.store.commands.transactions import transaction_body
+from quorate.store.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED, remedy_for
+from quorate.store.reply import CommandError, NeedsLog, Reply
+
+if TYPE_CHECKING:
+    from greenlet import greenlet
+
+    from quorate.store.state.machine import KeyValueStore
+
+T = TypeVar("T")
+
+PAUSE_ELEMENT_COUNT: Final = 20_000
+"""The cost of one slice."""
+_PACED_COUNT: Final = 256
+_TURN_ELEMENT_COUNT: Final = 20_000
+# The attributes of a store that a command sets while it runs, and that a query or the host uses during a pause.
+_OF_COMMAND: Final = ("args", "is_changed", "is_querying", "horizon_ms", "command_element_count")
+_OF_HOST: Final = ("on_change", "on_publish", "renewals")
+
+
+class NeedsSlicesError(Exception):
+    """The current command is too expensive for one piece. It has changed nothing when this leaves it."""
+
+
+def _is_own(name: bytes) -> bool:
+    return name.startswith(b"QUORATE.") and name != b"QUORATE.XREAD"  # that one is XREAD with BLOCK
+
+
+def too_expensive(store: "KeyValueStore", element_count: int, limit: int) -> CommandError:
+    """Return the error for the current command."""
+    return CommandError(
+        "TOOLARGE",
+        f"command too expensive: costs at least {element_count}, the limit is {limit} "
+        f"(reading an element costs 1, a lookup 2, sorting 8); {remedy_for(store.args, store.format)}",
+    )
+
+
+class Slices:
+    """The long command of a store, if it has one."""
+
+    def __init__(self, store: "KeyValueStore") -> None:
+        self._store = store
+        # Whether a long command has begun and not ended / whether one of its slices is running now.
+        self.is_active = self.is_running = False
+        # The cost of the long commands of the current entry.
+        self.entry_element_count = 0
+        # The long write, and its reply until `proceed` takes it.
+        self.has_write = False
+        self._write_replies: list[Reply] = []
+        # The last long read and its reply, until `query` is asked again.
+        self.read: Command | None = None
+        self._read_replies: list[Reply | NeedsLog] = []
+        self._task: greenlet | None = None
+        self._left_count = 0
+
+    def offer(self, command: Command | None) -> None:
+        """Raise NeedsSlicesError if a command that has reached a limit may begin again as a long one."""
+        store, limits = self._store, self._store.limits
+        spent_count = 0 if store.is_querying else self.entry_element_count
+        if self.is_active or store.format < LONG_COMMANDS_FORMAT or spent_count >= limits.long_element_count_max:
+            return
+        if command is None or command.db == limits.system_database:
+            return
+        body = transaction_body(command.args) if command.args[0] == b"QUORATE.EXEC" else None
+        parts = [command] if body is None else body.commands
+        if not any(_is_own(part.args[0]) for part in parts if part.args):
+            raise NeedsSlicesError
+
+    def begin_write(self, run: Callable[[], Reply]) -> None:
+        """Make a write the long command."""
+        store = self._store
+
+        def write() -> None:
+            before_count = store.applied_element_count
+            store.reset_cost()
+            self._write_replies.append(run())
+            self.entry_element_count += store.command_element_count
+            # Enough to begin a checkpoint, so that a restart need not repeat it. More would hold back later writes.
+            replayed_count = min(store.command_element_count, 2 * store.limits.entry_element_count_max)
+            store.applied_element_count = before_count + replayed_count
+
+        self.has_write = True
+        self._begin(write)
+
+    def continue_write(self) -> list[Reply]:
+        """Return the reply to the long write if it has ended. Otherwise run a slice, for a host without a timer."""
+        if self.can_step:
+            self.step()
+        self.has_write = self.is_active
+        return [] if self.is_active else [self._write_replies.pop()]
+
+    def begin_read(self, command: Command) -> None:
+        """Make a read the long command."""
+
+        def read() -> None:
+            self._read_replies, self.read = [self._store.query(command, 0)], command
+
+        self._begin(read)
+
+    def take_read(self) -> Reply | NeedsLog:
+        """Return the reply to `read`, and forget it."""
+        self.read = None
+        self._store.element_count += _TURN_ELEMENT_COUNT  # entries come before the next long read
+        return self._read_replies.pop()
+
+    def _begin(self, run: Callable[[], None]) -> None:
+        from greenlet import greenlet  # most processes never need it
+
+        assert not self.is_active, "one long command at a time"
+        marks.hit("store: a command runs in slices")
+        self.is_active, self._task = True, greenlet(run)
+        self._store.on_long()
+
+    @property
+    def can_step(self) -> bool:
+        """Whether the next slice may run. The first waits for a checkpoint, whose end drops values from memory."""
+        return self._task is not None and all(space.frozen is None for space in self._store.all_spaces)
+
+    def step(self) -> None:
+        """Run one slice. After an exception of the command the state is unusable, and `is_active` stays true."""
+        assert self.can_step, "no checkpoint is in progress"
+        self._left_count = PAUSE_ELEMENT_COUNT
+        self._enter(lambda task: task.switch())
+        self.is_active = self._task is not None
+
+    def abandon(self) -> None:
+        """Free what the command holds, such as a view of the state file. Only `reload` makes the state usable again."""
+        self._left_count = 1 << 62
+        if self._task is not None:
+            self._enter(lambda task: task.throw())
+
+    def _enter(self, enter: Callable[["greenlet"], object]) -> None:
+        from greenlet import getcurrent
+
+        store, task = self._store, self._task
+        assert task is not None, "a command has begun"
+        task.parent, self.is_running = getcurrent(), True
+        outside = {name: getattr(store, name) for name in _OF_COMMAND + _OF_HOST}
+        try:
+            enter(task)
+        finally:
+            self.is_running, self._task = False, None if task.dead else task
+            # The host may have changed its hooks in a pause, and the end of an undo block brings back older ones.
+            for name, value in outside.items():
+                setattr(store, name, value)
+
+    def spend(self, element_count: int, total_count: int) -> None:
+        """Do what `KeyValueStore.spend` does for the long command."""
+        store = self._store
+        if element_count > LONG_STEP_ELEMENT_COUNT_MAX:
+            raise too_expensive(store, element_count, LONG_STEP_ELEMENT_COUNT_MAX)
+        if total_count > store.limits.long_element_count_max:
+            store.command_element_count = total_count  # the entry gets no further long command
+            raise too_expensive(store, total_count, store.limits.long_element_count_max)
+        self.count(element_count)
+
+    def count(self, element_count: int = ORDERED) -> None:
+        """Count work of the running slice, and pause at its end."""
+        self._left_count -= element_count
+        if self._left_count < 0:
+            store, task = self._store, self._task
+            assert task is not None and task.parent is not None, "a slice is running"
+            inside = {name: getattr(store, name) for name in _OF_COMMAND + (_OF_HOST if store.undo else ())}
+            task.parent.switch()
+            for name, value in inside.items():
+                setattr(store, name, value)
+
+    def paced(self, items: Iterable[T]) -> Iterable[T]:
+        """Return the items for a loop that reads no keys or pages, so that a long command can pause in it."""
+        return chain.from_iterable(self._portions(iter(items))) if self.is_running else items
+
+    def _portions(self, items: Iterator[T]) -> Iterator[list[T]]:
+        while portion := list(islice(items, _PACED_COUNT)):
+            self.count(ORDERED * len(portion))
+            yield portion
