@@ -25,8 +25,8 @@ FILL = [
 # Each near the limit of what one command may do, or beyond it; each connection sends one of them again and again.
 HOSTILE = [
     b"SUNIONSTORE u a b", b"SINTER a b", b"SORT y BY nosort", b"SORT y ALPHA STORE sorted", b"ZUNIONSTORE v 2 y z",
-    b"SMEMBERS a", b"LREM l 0 nothing", b"COPY a c REPLACE", b"SSCAN huge 0", b"SUNIONSTORE u huge a", b"SORT huge",
-    b"SPOP c 20000",
+    b"SMEMBERS a", b"LREM l 0 nothing", b"COPY a c REPLACE", b"SSCAN huge 0", b"SPOP c 20000",
+    b"SRANDMEMBER huge -20000000", *[b"SUNIONSTORE u huge a", b"SORT huge"] * sized(quick=0, soak=1),  # seconds each, in slices
 ]  # fmt: skip
 
 
@@ -75,7 +75,7 @@ def test_expensive_commands_cost_no_leader_its_place(make_cluster: Any) -> None:
         async def load(line: bytes, address: str) -> None:
             async with Client(address) as client:
                 while time.monotonic() < end:
-                    await client.do(*[line.split()] * 5)
+                    await client.do(*[line.split()] * sized(quick=2, soak=5))
 
         async def measure() -> list[float]:
             waits = []

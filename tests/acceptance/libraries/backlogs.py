@@ -62,7 +62,7 @@ async def bullmq() -> list[object]:
         worker.on("completed", lambda _job, result: ended.append(result))
         worker.on("failed", lambda _job, error: ended.append(str(error)))
         running = asyncio.create_task(worker.run())
-        while len(ended) < count and not running.done():  # noqa: ASYNC110
+        while len(ended) < count and not running.done():
             await asyncio.sleep(0.05)
         await worker.close()
         seen.append([ended, await queue.getJobCounts()])
