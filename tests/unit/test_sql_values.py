@@ -77,3 +77,8 @@ def test_no_regular_expression_takes_exponential_time():
 def test_a_parameter_without_a_form_is_refused(parameter):
     with pytest.raises(sqlite3.DatabaseError):
         library.encode(parameter)
+
+
+def test_a_stored_float_is_read_with_the_scale_of_its_column(value):
+    expected = {10.1: "10.10", -0.0: "0.00", 1.005: "1.01", 7: "7.00", -9999999999999.99: "-9999999999999.99"}
+    assert {stored: value("pg_numeric_of_real(?, 2)", stored) for stored in expected} == expected

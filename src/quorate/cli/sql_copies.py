@@ -67,7 +67,7 @@ def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is
         else:
             counts = export_postgresql(url, database, report, replace=replace, is_partial=is_partial)
     places = f"from PostgreSQL into {database.name}" if imports else f"from {database.name} into PostgreSQL"
-    echo(f"copied and verified {sum(counts.values()):,} rows of {len(counts):,} tables {places}")
+    echo(f"copied and verified {sum(counts.values()):,} rows {places}")
 
 
 def keep_mirror(open_: Opener, path: Path, *, replace: bool, is_once: bool) -> None:

@@ -1,4 +1,7 @@
-"""Imports, exports and mirrors as real processes. MOVED_ROWS=10000000 gives the full size; `-s` shows the costs."""
+"""Imports, exports and mirrors as real processes.
+
+For the full size, set MOVED_ROWS=10000000 and give pytest `-m soak -o faulthandler_timeout=0`. `-s` shows the costs.
+"""
 
 import os
 import signal

@@ -93,7 +93,7 @@ def test_rows_go_into_the_tables_of_a_migration(shell, source, ours):
     ours(
         "CREATE TABLE log (id int REFERENCES t); CREATE TRIGGER logs AFTER INSERT ON t BEGIN INSERT INTO log VALUES (new.id); END"
     )
-    check(shell("--import", url))
+    assert "definition of t, which has no index by_word" in check(shell("--import", url)).stderr
     assert ours("INSERT INTO t DEFAULT VALUES; SELECT sum(more), (SELECT sum(id) FROM log) FROM t") == [(707, 101)]
     assert "has rows in a, t; give --replace" in shell("--import", url).stderr
     assert "rows of log refer to rows that t lacks" in str(shell("--import", url, "--replace").exception)
@@ -103,15 +103,16 @@ def test_rows_go_into_the_tables_of_a_migration(shell, source, ours):
 
 def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
     url = source("""CREATE DOMAIN short AS varchar(3) CHECK (VALUE <> '');
-        CREATE FUNCTION own(int) RETURNS int IMMUTABLE RETURN 1;
-        CREATE TABLE t (id int PRIMARY KEY, span int4range, s short, n int DEFAULT own(1) CHECK (own(n) = 1), z float8);
-        CREATE INDEX by_own ON t (own(id)); CREATE VIEW v AS SELECT own(id) FROM t;
+        CREATE FUNCTION hex(int) RETURNS int IMMUTABLE RETURN 1;
+        CREATE TABLE t (id int PRIMARY KEY, span int4range, s short, n int DEFAULT hex(1) CHECK (hex(n) = 1), z float8);
+        CREATE INDEX by_own ON t (hex(id)); CREATE VIEW v AS SELECT hex(id) FROM t;
         CREATE MATERIALIZED VIEW kept AS SELECT 1; CREATE SCHEMA other; CREATE TABLE other.far (n int);
-        CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
+        CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts (UNIQUE (n)) DEFAULT;
         CREATE INDEX whole ON parts (n); INSERT INTO parts VALUES (3); INSERT INTO t VALUES (1, '[1,5)', 'a', 2, '-0')""")
     result = shell("--import", url)
     assert [line.split(":")[0].removeprefix("cannot copy ") for line in result.stderr.splitlines()] == [
-        "function own(integer)",
+        "constraint part_n_key on table part",
+        "function hex(integer)",
         "materialized view kept",
         "table other.far",
         "type short",

@@ -130,6 +130,10 @@ class SchemaBuilder:
         """`attempt` runs a statement. If that fails, it has no effect, and the result is the reason."""
         self._source, self._existing, self._attempt = source, target.names, attempt
         self.losses = list(source.losses)
+        # Django makes a second index for LIKE, which we do not need.
+        named = {one.what for one in target.after_tables}
+        others = (one for one in source.after_tables if one.what not in named and not one.what.endswith("_like"))
+        self._unmatched = [one for one in others if one.owner in target.tables]
         # The user has to remove these.
         self.obstacles: list[str] = []
 
@@ -200,8 +204,12 @@ class SchemaBuilder:
                 if ahead := sorted(row[0] for row in {*target(query)} - {*source(query)}):
                     self.obstacles.append(f"only the target has had the migration {ahead[0]}; run it on the source too")
 
-    def conclude(self, report: MoveReport, *, is_partial: bool) -> None:
-        """List the findings, and raise UsageError unless the copy may go on."""
+    def conclude(self, report: MoveReport, tables: Container[str], *, is_partial: bool) -> None:
+        """List the findings for a copy that begins on some tables, and raise UsageError unless it may go on."""
+        # This does not stop it: after a migration has renamed a table, the same constraint often has two names.
+        for one in self._unmatched:
+            if one.owner in tables:
+                report.note(f"note: the target keeps its own definition of {one.owner}, which has no {one.what}")
         for text in self.losses:
             report.note(f"cannot copy {text}")
         for text in self.obstacles:

@@ -53,7 +53,7 @@ def export_postgresql(
         builder.check_unused(
             name for name in shared if not replace and server.run(f"SELECT 1 FROM {sources[name][0]} LIMIT 1")
         )
-        builder.conclude(report, is_partial=is_partial)
+        builder.conclude(report, shared, is_partial=is_partial)
         for suspend, restore in server.run(_SUSPENSIONS, [list(map(quoted, shared))]):
             server.run(suspend)
             later.append(restore)

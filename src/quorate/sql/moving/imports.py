@@ -13,10 +13,10 @@ from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, their_value
 from quorate.sql.moving.server import PostgresServer, connected
 from quorate.sql.moving.table_loads import CREATE_PROGRESS, TableLoad, writing
-from quorate.sql.moving.their_schema import row_sources, their_blueprint
+from quorate.sql.moving.their_schema import row_sources, stored_functions, their_blueprint
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sqlcore import quoted
+from quorate.sqlcore import Tokens, quoted
 
 _CACHE_KIB: Final = 65_536
 _IS_FAR: Final = "isfinite({0}) AND {0} NOT BETWEEN '0001-01-01' AND '9999-12-31 23:59:59.999999'"
@@ -60,7 +60,11 @@ def import_postgresql(
         return counts
 
 
-def _attempt(typed: Database, text: str) -> str:
+def _attempt(typed: Database, functions: set[str], text: str) -> str:
+    # SQLite may have another function of the same name. PostgreSQL prints a call without a space.
+    tokens = Tokens(text)
+    if called := functions.intersection(tokens.name(at - 1) for at in tokens.closing if tokens.texts[at] == "("):
+        return f"it calls the stored function {min(called)}"
     try:
         typed.execute(text)
     except sqlite3.Error as error:
@@ -89,7 +93,8 @@ def _prepare(
         with typed._using():
             return list(typed._typed.run(text, parameters))
 
-    builder = SchemaBuilder(plan, our_blueprint(run, our_catalog(run, plan)), partial(_attempt, typed))
+    attempt = partial(_attempt, typed, stored_functions(server.run))
+    builder = SchemaBuilder(plan, our_blueprint(run, our_catalog(run, plan)), attempt)
     builder.create_tables()
     builder.define(plan.after_tables)
     builder.check_migrations(server.run, run)
@@ -112,7 +117,7 @@ def _prepare(
     begin = f"INSERT OR IGNORE INTO {PROGRESS_TABLE} (name) VALUES (?) RETURNING 1"
     new = [load.table.name for load in loads if run(begin, (load.table.name,))]
     builder.check_unused(name for name in new if not replace and run(f"SELECT 1 FROM {quoted(name)} LIMIT 1"))
-    builder.conclude(report, is_partial=is_partial)
+    builder.conclude(report, new, is_partial=is_partial)
     return loads
 
 

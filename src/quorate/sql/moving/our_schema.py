@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition
-from quorate.sql.typed.connection_functions import ENTRIES
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
+from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed

@@ -51,7 +51,8 @@ _COLLATIONS: Final = """SELECT collname, collisdeterministic,
 FROM pg_collation c WHERE collnamespace IN (TABLE here) ORDER BY 1"""
 _CONSTRAINTS: Final = """SELECT relname, conname, pg_get_constraintdef(c.oid) FROM tables t JOIN pg_constraint c
 ON conrelid = t.oid WHERE contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 ORDER BY contype = 'f', 1, 2"""
-_INDEXES: Final = """SELECT relname, indexrelid::regclass::text, pg_get_indexdef(indexrelid, 0, true)
+_INDEXES: Final = """SELECT relname, (SELECT relname FROM pg_class WHERE oid = indexrelid),
+  pg_get_indexdef(indexrelid, 0, true)
 FROM tables t JOIN pg_index ON indrelid = t.oid
 WHERE indisvalid AND indexrelid NOT IN (SELECT conindid FROM pg_constraint WHERE contype <> 'f') ORDER BY 1, 2"""
 _VIEWS: Final = "SELECT relname, pg_get_viewdef(oid) FROM relations WHERE is_here AND relkind = 'v' ORDER BY oid"
@@ -67,6 +68,8 @@ _LOSSES: Final = """SELECT pg_describe_object(class, id, 0) || ': ' || reason FR
     WHERE rulename <> '_RETURN' AND ev_class IN (SELECT oid FROM relations WHERE is_here)
   UNION ALL SELECT tableoid, oid, 'columns get the base type of a domain, without its checks and default' FROM pg_type
     WHERE typtype = 'd' AND typnamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
+  UNION ALL SELECT tableoid, oid, 'partitions become one table' FROM pg_constraint
+    WHERE conislocal AND contype <> 'n' AND conrelid IN (SELECT oid FROM pg_class WHERE relispartition)
 ) found (class, id, reason)
 UNION ALL SELECT 'the inheritance of ' || relname || ': each table gets only its own rows'
   FROM tables WHERE oid IN (SELECT inhrelid FROM pg_inherits)
@@ -76,6 +79,12 @@ UNION ALL SELECT 'large objects: use bytea' WHERE EXISTS (TABLE pg_largeobject_m
 def row_sources(run: Run) -> dict[str, tuple[str, int]]:
     """Return for each table what FROM takes for it, and an estimate of its rows."""
     return {name: (source, count) for name, source, count in run(_START + _SOURCES)}
+
+
+def stored_functions(run: Run) -> set[str]:
+    """Return the names of the application's own functions."""
+    query = "SELECT proname FROM pg_proc WHERE pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)"
+    return {name for (name,) in run(_START + query)}
 
 
 def _our_type(spelled: str) -> SqlType | None:

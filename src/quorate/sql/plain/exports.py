@@ -43,7 +43,7 @@ def restore_typed(file: apsw.Connection, target: apsw.Connection) -> None:
     library.install(target)
     # A check that reads a clock has held when its row was written. With NULL, it holds now too.
     for name in ("pg_now", "pg_statement_time", "pg_clock_time"):
-        target.create_scalar_function(name, lambda: None, deterministic=True)
+        target.create_scalar_function(name, lambda *_: None, deterministic=True)
     with file, target:
         target.pragma("application_id", TYPED_MARK)
         target.pragma("user_version", file.pragma("user_version"))

@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 import apsw
 from apsw.ext import query_info
 
-from quorate.sql.typed.connection_functions import ENTRIES
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import OF_SQLITE
+from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sqlcore import ROWID_NAMES, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
@@ -113,7 +113,8 @@ def plain_objects(source: apsw.Connection) -> tuple[list[PlainObject], list[str]
         if entry.kind != "table" or entry.name.startswith(("sqlite_", TERMS_PREFIX)):
             continue
         if entry.root_page and (table := catalog.describe(entry.name)):
-            objects += [plain := _table(source, entry, table), *_indexes(table, plain)]
+            plain = _table(source, entry, table)
+            objects += [plain, *_indexes(table, plain)]
         else:
             objects.append(PlainObject(entry.name, "virtual", entry.sql))
     views = {

@@ -95,7 +95,7 @@ def _hashtext(text: str) -> int:
     a, b, c = a + last[0], (b + last[1]) % _WORD, c + (last[2] << 8)
     for count in (14, 11, 25, 16, 4, 14, 24):
         a, b, c = b, ((c ^ b) - _rotated(b, count)) % _WORD, a
-    return b - _WORD * (b >= _WORD // 2)
+    return int(b - _WORD * (b >= _WORD // 2))
 
 
 @function("||(bytea, bytea) -> bytea")

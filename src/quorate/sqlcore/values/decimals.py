@@ -163,6 +163,10 @@ def numeric_of_real(value: float | str | None, scale: int | None = None) -> str 
     """Return the decimal that a column stores as a float. Tables of the old backends also have integers and text."""
     if value is None:
         return None
+    if value and scale and isinstance(value, float) and scale > 0:  # usually it needs no rounding
+        text = f"{value:.{scale}f}"
+        if "." in text and len(text) <= 16 and float(text) == value:
+            return text
     found = number(f"{value:.15g}" if isinstance(value, float) else value)
     return printed(found) if scale is None else rounded(found, scale)
 

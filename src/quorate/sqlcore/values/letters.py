@@ -96,7 +96,7 @@ def unaccent(text: str) -> str:
 @function("initcap(text) -> text")
 def _initcap(text: str) -> str:
     text = _with_final_sigmas(text)
-    parts = []
+    parts: list[str] = []
     for word in _WORD.finditer(text.translate(_WORD_PARTS)):
         first = next((at for at in range(*word.span()) if CATEGORIES[ord(text[at])] not in "PM"), word.start())
         rest = text[first : word.end()]
