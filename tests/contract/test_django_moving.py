@@ -35,6 +35,7 @@ UPGRADE = """if True:
     print(orders.filter(at__hour=12, customer__order__seat=1).values_list().get())
     for values in ({"name": "émile"}, {"name": "b", "seat": 1}, {"name": "c", "price": -1}):
         test.assertRaises(IntegrityError, orders.create, **values)
+    assert orders.get(id=orders.create(name="eÄ").id).folded == "ä"
     print(orders.get(id=orders.create(name="d", price="123456789012345678.91").id).price)"""
 LARGE = """if True:
     from django.db.models import Q

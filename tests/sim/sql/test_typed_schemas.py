@@ -97,7 +97,7 @@ class TypedCampaign(RowCampaign):
         super().check_rows(sql)
 
 
-@pytest.mark.parametrize("seed", search([4, *range(4), 5, 11, 14, 20, 24], quick_count=1))
+@pytest.mark.parametrize("seed", search([4, *range(4), 5, 14, 24], quick_count=1))
 def test_typed_constraints_and_terms_hold_under_faults(seed, monkeypatch):
     counts = run_row_campaign(seed, monkeypatch, sized(quick=100, soak=200), kind=TypedCampaign)
     assert any("struck" in name for name in counts)
@@ -133,6 +133,18 @@ async def test_a_conflict_is_found_after_lost_locks(bed, case):
     assert (outcome, await other("SELECT id FROM stays")) == ([expected], [(2,)])
 
 
+@simulated
+async def test_an_equal_decimal_waits_through_an_election(bed):
+    await bed.begin("ALTER DATABASE UPGRADE", SCHEMA, "COMMIT", dialect="postgresql")
+    insert = "INSERT INTO notes (name, price) VALUES ('{0}', '{0}') ON CONFLICT DO NOTHING RETURNING 1".format
+    first = await bed.begin(insert("1.0"))
+    waiter = (await bed.begin())(insert("1.00"))
+    await bed.until(lambda: bed.waiter_count() or waiter.done())
+    bed.depose()
+    await first("COMMIT")
+    assert await waiter == []
+
+
 LOSS = partial(test_a_conflict_is_found_after_lost_locks, case="rows")
 # The function, its right and its wrong text, and a test that finds it; otherwise the campaign does.
 BUGS = {
@@ -148,7 +160,7 @@ BUGS = {
         row_keys._comparable,
         "library.equality_key(collation, value)",
         "value",
-        None,
+        test_an_equal_decimal_waits_through_an_election,
     ),
     "a replay runs the triggers of terms": (Workspace.replay, "one.has_terms", "False", None),
     "an update leaves old terms": (index_texts._term_statements, "{remove} EXCEPT {kept});", "", None),

@@ -138,22 +138,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     place = _place_of(source, name)
     if place.tx is None and (attempt := joined_attempt.get()):
         place = joined_place(attempt, source, name)
-    is_handler = place.tx is not None and place.tx._handler_lock is not None
-    if timeout is None:
-        timeout = 5.0 if isolation is None else math.inf if is_handler else 30.0
-    try:
-        timeout = parse_span(timeout, "timeout")
-    except UsageError as cause:  # as in sqlite3
-        raise TypeError(str(cause)) from None
-    driven = None
-    if isolation is not None:
-        idle_s = checked_timeout(0 if is_handler and idle_timeout is None else idle_timeout, "idle_timeout")
-        statement_s = checked_timeout(statement_timeout, "statement_timeout")
-        driven = DriverOptions(parse_isolation(isolation), statement_s, idle_s, place.tx is not None)
-    elif statement_timeout is not None or idle_timeout is not None:
-        raise UsageError(
-            'statement_timeout and idle_timeout need an isolation level, such as isolation="read committed"'
-        )
+    timeout, driven = _limits(place, isolation, timeout, statement_timeout, idle_timeout)
     if cache_bytes is not None:
         if not isinstance(cache_bytes, int) or cache_bytes < 1 << 20:
             raise UsageError(f"cache_bytes must be at least {1 << 20}, got {cache_bytes!r}")
@@ -174,6 +159,33 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     if isinstance(source, App):
         opened._app = source
     return _in_dialect(opened, dialect, collation)
+
+
+def _limits(
+    place: _Place,
+    isolation: str | None,
+    timeout: TimeSpan | None,
+    statement_timeout: TimeSpan | None,
+    idle_timeout: TimeSpan | None,
+) -> tuple[float, DriverOptions | None]:
+    """Return the seconds for which a statement waits, and the options for row locks."""
+    is_handler = place.tx is not None and place.tx._handler_lock is not None
+    if timeout is None:
+        timeout = 5.0 if isolation is None else math.inf if is_handler else 30.0
+    try:
+        timeout = parse_span(timeout, "timeout")
+    except UsageError as cause:  # as in sqlite3
+        raise TypeError(str(cause)) from None
+    driven = None
+    if isolation is not None:
+        idle_s = checked_timeout(0 if is_handler and idle_timeout is None else idle_timeout, "idle_timeout")
+        statement_s = checked_timeout(statement_timeout, "statement_timeout")
+        driven = DriverOptions(parse_isolation(isolation), statement_s, idle_s, place.tx is not None)
+    elif statement_timeout is not None or idle_timeout is not None:
+        raise UsageError(
+            'statement_timeout and idle_timeout need an isolation level, such as isolation="read committed"'
+        )
+    return timeout, driven
 
 
 def _in_dialect(opened: Database, dialect: str, collation: str) -> Database:

@@ -2,7 +2,7 @@ import uuid
 from datetime import timedelta
 
 from django.db import models
-from django.db.models.functions import Lower, Now
+from django.db.models.functions import Lower, Now, Substr
 
 
 class Customer(models.Model):
@@ -18,6 +18,9 @@ class Order(models.Model):
     data = models.JSONField(default=dict)
     address = models.GenericIPAddressField(default="::1")
     at = models.DateTimeField(db_default=Now())
+    folded = models.GeneratedField(
+        expression=Lower(Substr("name", 2)), output_field=models.TextField(), db_persist=True
+    )
 
     class Meta:
         unique_together = (("name", "seat"),)
