@@ -54,7 +54,7 @@ def test_reading_a_changed_value_or_key_raises_and_names_the_file(
     change(file, old, new)
     base = LMDBBase(file.parent, ThreadPoolExecutor(1))
     assert base.get(b"key-0099") == b"value-0099"
-    with pytest.raises(Corrupt, match=r"data\.mdb: page \d+ is damaged .*Remove this node"):
+    with pytest.raises(Corrupt, match=r"data\.mdb: page \d+ is damaged .*Start the node"):
         read(base)
     base.close()
 

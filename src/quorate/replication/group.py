@@ -564,7 +564,7 @@ class Group:
     def _tick(self) -> None:
         now = self.env.clock.now()
         self.state.tidy()
-        self._expire(Instant(now - self.applying.excused_ns))
+        self.expire(Instant(now - self.applying.excused_ns))
         for lane in (self._write_lane, self.reads.lane):
             lane.forget()
         if self._is_held:
@@ -585,7 +585,7 @@ class Group:
         if self.is_leader and self.is_expiry_behind():  # one TICK per interval would remove too few keys
             self._ticker.tick()
 
-    def _expire(self, now: Instant) -> None:
+    def expire(self, now: Instant) -> None:
         """Fail requests after their deadline, oldest first; the error tells whether they may have been executed."""
         # Replies keep their order even if a reload has given later batches earlier deadlines.
         for token in list(takewhile(lambda token: now > self._waiting[token].deadline, self._waiting)):

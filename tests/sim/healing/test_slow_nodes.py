@@ -4,9 +4,11 @@ import asyncio
 from itertools import groupby
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.doors.http.health import probe
 from quorate.kernel import seconds
+from quorate.server import Timing
 from tests.sim.healing.bed import running
 
 pytestmark = pytest.mark.slow
@@ -83,3 +85,13 @@ def test_a_client_leaves_a_node_with_a_full_disk_without_an_error():
         bed.node(full).wal._is_full = True
         bed.wait(0.3)
         assert bed.address_of(full - 1) not in work(bed, client_at(bed, full), 1)
+
+
+def test_a_request_that_waits_for_a_hanging_disk_is_repeated_elsewhere_and_applied_once():
+    with running(keyspaces={}) as bed:
+        executor = client_at(bed, bed.leader())
+        assert bed.world.run(executor.write([b"INCR", b"n"])) == 1
+        bed.node().reconfigure(replace(bed.node().config, timing=Timing()))
+        bed.node().wal.sync_delay_s, began_at = 60, bed.world.now
+        assert bed.world.run(executor.write([b"INCR", b"n"])) == 2
+        assert bed.world.now - began_at < seconds(2)

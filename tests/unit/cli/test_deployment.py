@@ -69,7 +69,7 @@ def test_nodes_on_one_machine_share_neither_ports_nor_data(tmp_path):
     assert len({config.data for config in configs}) == 4
     assert ",".join(config.listen.redis for config in configs) in (tmp_path / "env").read_text()
     assert "got 9" in str(quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "9").exception)
-    assert "remove 3\n" in quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "3").output
+    assert "replace 3 5 " in quorate("init", tmp_path, "--add", "127.0.0.1", "--replace", "3").output
     assert configs[2].listen.redis not in (tmp_path / "env").read_text()
     assert "needs a valid file" in str(quorate("init", tmp_path, "--for-restore", "1,9").exception)
     assert quorate("init", tmp_path, "--for-restore", "1,2,4").exit_code == 0

@@ -86,7 +86,7 @@ def test_lost_data_is_noticed_and_lost_checksums_are_computed_again(tmp_path, na
             assert dict(base.scan(b"", None)) == PAIRS
     else:
         assert "data.mdb" in inspect_lmdb(tmp_path)
-        with pytest.raises(Corrupt, match=r"data\.mdb.*Remove this node"):
+        with pytest.raises(Corrupt, match=r"data\.mdb.*Start the node"):
             opened(tmp_path)
 
 

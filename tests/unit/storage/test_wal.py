@@ -118,7 +118,7 @@ def test_damage_before_a_block_that_calls_it_stable_stops_the_node_with_file_and
         write(wal, A, b"second")
         write(wal, A, b"third")
         disk.damage(FIRST, begin + 50, b"\xff")
-        with pytest.raises(Corrupt, match=rf"log/0+1\.wal: .*offset {begin}.*remove it from the cluster"):
+        with pytest.raises(Corrupt, match=rf"log/0+1\.wal: .*offset {begin}.*Start the node"):
             await opened(disk)
 
     asyncio.run(main())

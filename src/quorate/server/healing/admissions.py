@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
-from quorate.kernel import Codec, NodeId, marks, seconds
+from quorate.kernel import Codec, NodeId, seconds
 from quorate.kernel.errors import Refused
 from quorate.replication import Admission, last_admission
 from quorate.server.founding import FOUNDING_FORMAT, Founding
@@ -79,7 +79,6 @@ class Admissions:
             # Those of removed members stay, because a node that is far behind may not know of the removal.
             table = table | {node: Admission(last_admission(table) + 1, directory)}
             await members.run([b"QUORATE.PUT", _KEY, _TABLES.encode(table), b"VERSION", b"%d" % version])
-            marks.hit("healing: a directory was replaced")
             log.warning("node %d: the data of node %d is lost or damaged; rebuilding it", context.env.node, node)
             self._founding.learn(table)
 

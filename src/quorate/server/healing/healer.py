@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from quorate.kernel import seconds
+from quorate.kernel import Instant, milliseconds, seconds
 from quorate.kernel.errors import Unreachable
 from quorate.replication import last_admission
 from quorate.server.founding import Founding
@@ -17,9 +17,11 @@ from quorate.server.healing.tasks import Repairs
 from quorate.server.majorities import has_majority
 from quorate.server.members import Members
 from quorate.server.part import Part, PartContext
+from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import OK, Answer, Command, NodeInfo, Reply
 
+_STUCK_TIMEOUT: Final = milliseconds(500)
 _GIVE_WAY_INTERVAL: Final = seconds(2)
 """A leader accepts no writes during a transfer, and the transfer may fail."""
 
@@ -49,12 +51,18 @@ class Healer:
         self._members = members
         self._founding = founding
         self._handover = handover
+        self._parts = parts
         self._give_way_at: int = context.env.clock.now()
 
     def start(self) -> list[Callable[[], None]]:
         """Return the work for every 200 ms. Call it before the parts start."""
         self.rejoin.follow_record()
-        looks: list[Callable[[], None]] = [self._disk.look, self._scrubber.look, self._maybe_give_way]
+        looks: list[Callable[[], None]] = [
+            self._disk.look,
+            self._scrubber.look,
+            self._maybe_give_way,
+            self._release_clients,
+        ]
         if self._context.config.design.name == "raft" and self._context.config.listen.peer:
             looks += [self._admissions.look, self.rejoin.look, self.replacements.look]
         return [*looks, self._repairs.look]
@@ -75,12 +83,28 @@ class Healer:
             self._give_way_at = now + _GIVE_WAY_INTERVAL
             self._handover.give_way()
 
+    @property
+    def _are_others_better(self) -> bool:
+        """Whether most voters are well. If not, a load balancer must not take all the others out of service."""
+        context, voters = self._context, self._members.first.configuration.voters
+        return has_majority(
+            voters, [node for node in voters if context.is_fit(node) and not context.space.is_short_at(node)]
+        )
+
+    def _release_clients(self) -> None:
+        """Time requests out early while this node cannot store entries, so that they are repeated on another one."""
+        context = self._context
+        if (self._disk.is_hanging or context.wal.is_full) and self._are_others_better:
+            for part in self._parts():
+                if isinstance(part, Replica):
+                    part.group.expire(
+                        Instant(context.env.clock.now() + context.config.request_timeout - _STUCK_TIMEOUT)
+                    )
+
     def _problems(self) -> Iterator[tuple[str, bool]]:
         """Yield what is wrong with this node, and whether clients should use another one."""
-        context, voters = self._context, self._members.first.configuration.voters
+        context, are_others_better = self._context, self._are_others_better
         own = context.links.conditions[context.env.node]
-        # If most nodes have a problem, a load balancer must not take them all out of service.
-        are_others_better = has_majority(voters, list(filter(context.is_fit, voters)))
         if own.is_rejoining:
             refusal = self._founding.refusal
             yield refusal or "this node is getting its keyspaces back from its peers", True

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from quorate.kernel import Codec, NodeId, marks
+from quorate.kernel import Codec, NodeId
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import Raft, Rejoined
 from quorate.replication import Kind
@@ -88,7 +88,6 @@ class Rejoin:
             for part in refilling:
                 self._repairs.begin(f"refill {part.name}", partial(refill, part))
         elif all(self._has_ranges(part) for part in self._parts() if isinstance(part, RangesPart)):
-            marks.hit("healing: a node has rejoined")
             log.info("node %d has all its data again", self._node)
             self._founding.note_progress(floors, has_rejoined=True)
 

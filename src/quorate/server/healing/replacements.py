@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
-from quorate.kernel import Instant, NodeId, marks, milliseconds
+from quorate.kernel import Instant, NodeId, milliseconds
 from quorate.kernel.errors import Refused, TimedOut
 from quorate.server.config import Site
 from quorate.server.healing.risks import require_dispensable
@@ -128,7 +128,6 @@ class Replacements:
         if first.configuration != before:
             raise Refused("the members have changed meanwhile")
         await first.reconfiguration.set_voters(voters)
-        marks.hit("healing: a spare took the place of a voter")
         log.warning("node %d has taken the place of node %d", new, old)
 
     async def _finish(self, old: NodeId, new: NodeId) -> None:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from quorate.kernel import marks, seconds
+from quorate.kernel import seconds
 from quorate.kernel.errors import Corrupt, DiskError
 from quorate.server.healing.comparison import ROW_BYTES_MIN, SLICE_BYTES, Comparison, digest_of
 from quorate.server.healing.tasks import Repairs
@@ -70,7 +70,6 @@ class Scrubber:
             self._unpaid_bytes = 0
 
     def _on_damage(self, text: str) -> None:
-        marks.hit("healing: scrubbing found damage")
         log.error("node %d: scrubbing has found damage: %s", self._context.env.node, text)
         for part in self._parts():
             if isinstance(part.base, LMDBBase):
