@@ -124,3 +124,5 @@ UPDATE item SET name = name || name || name
 WITH cheap AS (SELECT id FROM item ORDER BY price LIMIT 2) DELETE FROM item USING cheap WHERE cheap.id = item.id RETURNING price
 SELECT mode() WITHIN GROUP (ORDER BY price DESC), percentile_cont(0.3) WITHIN GROUP (ORDER BY stock DESC) FROM item
 SELECT id FROM item WHERE count(*) > 0
+SELECT least(0.000, 0.00)::text, least(0.0, 0.00, 1)::text, greatest(1.0, 1.00)::text, greatest(1.00, 0, 1.0)::text
+SELECT nullif(DATE '2020-01-02', TIMESTAMPTZ '2020-01-03 00:00+00'), nullif(TIMESTAMP '2020-01-02 03:00', DATE '2020-01-02')

@@ -119,11 +119,9 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif name == "nullif" and len(arguments) == 2:
         first, second = unified(arguments, "NULLIF")
         value = Value(f"nullif({first.collated}, {second.sql})", first.type, collation=first.collation)
-        value = (
-            coerced(value, arguments[0].type, "explicit")
-            if {first.type.name, arguments[0].type.name} <= {*INTEGERS}
-            else value
-        )
+        names = {first.type.name, arguments[0].type.name}
+        if names <= {*INTEGERS} or names <= {"date", "timestamp", "timestamptz"}:  # compared without a cast
+            value = coerced(value, arguments[0].type, "explicit")
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
@@ -154,7 +152,7 @@ def _one_of(name: str, values: list[Value]) -> Value:
     if name in ("greatest", "least"):  # SQLite's give NULL if any argument is NULL
         filled = [
             first.renamed(f"coalesce({one.sql}, {certain[0] if certain else texts})" if one.is_nullable else one.sql)
-            for one in values
+            for one in (values if name == "greatest" else reversed(values))  # of equal ones, min() returns the last
         ]
         sql = f"{'max' if name == 'greatest' else 'min'}({', '.join(comparable(filled, '<'))})"
     return Value(sql, first.type, not certain, first.collation)
