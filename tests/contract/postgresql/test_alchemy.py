@@ -149,6 +149,11 @@ STATEMENTS = [
     UPSERT.on_conflict_do_update(None, [func.lower(Item.name)], Item.is_new, {"tags": []}).returning(Item.tags),
     sa.update(Item).filter_by(id=2).values(price=Item.price / 3, body="Cats").returning(Item.price, Item.words),
     sa.update(Item).where(Item.id == GIVEN.c.id).values(note=GIVEN.c.note).returning(Item.note),
+    sa.update(Item)
+    .filter_by(id=1)
+    .values({Item.tags[5]: "e", Item.tags[1:2]: ["x", "y"], Item.grid[2][1]: 0})
+    .returning(Item),
+    sa.update(Item).filter_by(id=1).values({Item.data["list"][-1]["a"][2]: 1, Item.data["n"]: {}}).returning(Item.data),
     sa.delete(Item).where(Item.shop_id == Shop.id, Item.id == 1).returning(Item.name),
     text("SELECT data, price, at, token, tags FROM items WHERE id = :id").bindparams(id=2),
     text("SELECT id FROM items WHERE either = :list").bindparams(sa.bindparam("list", [1], pg.JSONB)),
@@ -258,6 +263,16 @@ def test_only_raw_sql_is_refused_the_syntax_of_postgresql(engines):
             with pytest.raises(exc.ProgrammingError, match=r"lower\(a\) LIKE"), session.begin_nested():
                 session.execute(statement)
         assert session.query(Item).filter(text("name ILIKE 'z%'")).count() == 2
+
+
+@pytest.mark.soak
+def test_large_statements_work(engines):
+    for condition, count in [
+        (Item.id.in_(range(2, 100_002)), 3),
+        (sa.or_(*[Item.price == n for n in range(10_000)]), 1),
+    ]:
+        with engines[0].connect() as connection:
+            assert connection.scalar(select(func.count()).where(condition)) == count
 
 
 def test_read_only_lasts_until_the_connection_returns(engines):

@@ -187,32 +187,42 @@ class Parser(TermParser):
             change.overrides_identity = bool(self.take("overriding system value"))
             change.rows = None if self.take("default values") else self.query()
             while self.take("on conflict"):
-                change.conflicts.append(self._conflict())
+                change.conflicts.append(self._conflict(change.target))
         else:
             change.target.alias = self._alias()
-            change.assignments = self._assignments() if verb == "update" else []
+            change.assignments = self._assignments(change.target) if verb == "update" else []
             change.origin = self._origin("from" if verb == "update" else "using")
             change.where = self._condition("where")
         change.returning = self.listed(self._item) if self.take("returning") else []
         return change
 
-    def _conflict(self) -> nodes.OnConflict:
+    def _conflict(self, target: FromItem) -> nodes.OnConflict:
         conflict = nodes.OnConflict()
         if self.take("on constraint"):
             conflict.constraint = self.name()
         elif self.word == "(":
             conflict.keys, conflict.key_condition = self.enclosed(self.expression), self._condition("where")
         if self.expect("do nothing", "do update") == "do update":
-            conflict.assignments, conflict.where = self._assignments(), self._condition("where")
+            conflict.assignments, conflict.where = self._assignments(target), self._condition("where")
         return conflict
 
-    def _assignments(self) -> nodes.Assignments:
-        def read() -> tuple[list[str], Term]:
-            names = self._names() or [self.name()]
-            if self.word == "[":
-                raise unsupported("an assignment to a part of a column", "assign the whole value, or use jsonb_set()")
-            self.expect("=")
-            return names, self.expression()
-
+    def _assignments(self, target: FromItem) -> nodes.Assignments:
         self.expect("set")
-        return self.listed(read)
+        whole: nodes.Assignments = []
+        # The columns of which parts are assigned, each with its new value.
+        edited: dict[str, Term] = {}
+        while not (whole or edited) or self.take(","):
+            names, part = self._names() or [self.name()], None
+            if self.word == "[" and len(names) == 1:
+                self._only_generated("an assignment to a subscript", "a = with_subscript(a, value, 1)")
+                part = self._suffix(
+                    edited.get(names[0]) or nodes.Reference(target.alias or str(target.origin), names[0])
+                )
+            _, value = self.expect("="), self.expression()
+            if isinstance(part, nodes.Operation):
+                edited[names[0]] = nodes.FunctionCall(
+                    f"with_{part.name}", [part.operands[0], value, *part.operands[1:]]
+                )
+            else:
+                whole.append((names, value))
+        return whole + [([name], value) for name, value in edited.items()]

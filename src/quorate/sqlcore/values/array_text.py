@@ -8,6 +8,9 @@ from typing import Any, Final
 
 from quorate.sqlcore.values.types import sql_error
 
+GAP_MAX: Final = 1_000_000
+"""How far beyond its end an array can be assigned an element."""
+
 _DIMENSIONS_MAX: Final = 6
 _TOKEN: Final = re.compile(
     r'\s*+([{},]|"(?:[^"\\]++|\\.)*+"|(?:\s*+(?:[^\s{},"\\]++|\\.))++|.|\Z)', re.DOTALL | re.ASCII

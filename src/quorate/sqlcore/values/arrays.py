@@ -5,6 +5,7 @@ from typing import Any
 
 from quorate.sqlcore.values.aggregates import Collector
 from quorate.sqlcore.values.array_text import (
+    GAP_MAX,
     dumped,
     flattened,
     literal_of,
@@ -202,6 +203,37 @@ def _array_slice(form: str, *bounds: int) -> str:
         raise sql_error("42883", "array_slice takes a lower and an upper bound for each dimension")
     items = unpacked(form)
     return packed(cut(items, *bounds) if len(bounds) <= 2 * len(shape_of(items)) else [])
+
+
+@function("with_array_slice(array, array, int4, int4) -> array", is_strict=False)
+def _with_slice(form: str | None, new: str | None, low: int | None, high: int | None) -> str | None:
+    """Compute `SET a[low:high] = new`. An open slice ends at the largest int4."""
+    if low is None or high is None:
+        raise sql_error("22004", "array subscript in assignment must not be null")
+    if new is None:
+        return form or "[]"
+    items, values = _one_dimension(form), flattened(unpacked(new))
+    high = len(items) if high == 2**31 - 1 else high
+    if not 0 <= high - low < len(values):
+        raise sql_error("2202E", "the slice is empty, or longer than the source array")
+    if not 1 <= low <= (len(items) + GAP_MAX if items else 1):
+        raise sql_error("0A000", f"cannot assign the element {low} of {len(items)}; an array begins at 1")
+    return dumped(items[: low - 1] + [None] * (low - 1 - len(items)) + values[: high - low + 1] + items[high:])
+
+
+@function("with_subscript(array, element, int4...) -> array", is_strict=False)
+def _with_element(form: str | None, element: Any, *places: int) -> str | None:
+    """Compute `SET a[place] = element`."""
+    if len(places) == 1:
+        return _with_slice(form, dumped([element]), places[0], places[0])
+    row = items = unpacked(form or "[]")
+    shape = shape_of(items)
+    if len(shape) != len(places) or not all(1 <= (at or 0) <= size for at, size in zip(places, shape, strict=True)):
+        raise sql_error("2202E", "array subscript out of range")
+    for place in places[:-1]:
+        row = row[place - 1]
+    row[places[-1] - 1] = element
+    return dumped(items)
 
 
 @function("trim_array(array, int4) -> array")

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Literal
 
 from quorate.sqlcore.values.aggregates import Collector
-from quorate.sqlcore.values.array_text import dumped, flattened, unpacked
+from quorate.sqlcore.values.array_text import GAP_MAX, dumped, flattened, unpacked
 from quorate.sqlcore.values.forms import form_of
 from quorate.sqlcore.values.json_queries import IS_INDEX
 from quorate.sqlcore.values.json_text import keys_of, kind_of, members_of, parsed, parts_of, printed
@@ -191,3 +191,23 @@ def _jsonb_set(text: str, path: str, new: str, may_create: int = 1) -> str:
 def _jsonb_insert(text: str, path: str, new: str, is_after: int = 0) -> str:
     keys = flattened(unpacked(path))
     return printed(_changed(_container(text), keys, "after" if is_after else "before", parsed(new)))
+
+
+@function("with_subscript(jsonb, jsonb, any, any...) -> jsonb", is_strict=False)
+def _jsonb_with_part(text: str | None, new: str | None, *path: str | int | None) -> str:
+    """Compute `SET a[key] = new`. Unlike `jsonb_set`, it creates the whole path, and fills arrays with null."""
+
+    def assigned(value: Any, key: str, *rest: str) -> Any:
+        def part(*old: Any) -> Any:
+            return assigned(*old or [[] if IS_INDEX(rest[0]) else {}], *rest) if rest else parsed(new or "null")
+
+        if isinstance(value, dict):
+            return value | {key: part(value[key]) if key in value else part()}
+        if not isinstance(value, list) or not IS_INDEX(key) or not -len(value) <= int(key) < len(value) + GAP_MAX:
+            raise sql_error("22023", f'cannot assign the element "{key}" of {printed(value)[:80]}')
+        at = int(key) + len(value) * (int(key) < 0)
+        return [*value[:at], *[None] * (at - len(value)), part(*value[at : at + 1]), *value[at + 1 :]]
+
+    if None in path:
+        raise sql_error("22004", "jsonb subscript in assignment must not be null")
+    return printed(assigned(parsed(text or ("[]" if isinstance(path[0], int) else "{}")), *map(str, path)))

@@ -127,7 +127,7 @@ class _TableReader:
         for one in self.constraints:
             check = renamed(one.check, self.renames) if one.is_typed and self.renames else one.check
             keys = filter(mentioned(check).__contains__, columns) if check else map(folded, one.columns)
-            names = tuple({columns[key].name: None for key in keys if key in columns})
+            names = tuple(columns[key].name for key in keys if key in columns)
             own_name = one.name or chosen_name(name, names, one.kind, taken)
             taken.add(folded(own_name))
             constraints.append(replace(one, name=own_name, check=check, columns=names))
