@@ -142,7 +142,10 @@ def test_old_tables_work_through_the_new_dialect_before_and_after_their_upgrade(
         assert upgrade_tables(new, Base.metadata) == ["lines"]
     add_and_read(new, 6)
     assert compare_metadata(MigrationContext.configure(new), Base.metadata) == []
+    new.execute(sa.delete(Line))
+    assert new.scalar(sa.insert(Line).returning(Line.id)) > 6
     assert upgrade_tables(new, Base.metadata) == []
+    new.rollback()
     with pytest.raises(exc.IntegrityError):
         old.execute(sa.insert(Line).values(name="too long"))
 

@@ -18,7 +18,7 @@ from tests.acceptance.suites import check_results, from_index, known_failures
 pytestmark = [pytest.mark.real, pytest.mark.soak]
 
 HERE = Path(__file__).parent
-# The suite is in the installed package. Only the sdist says which of its tests apply to SQLite.
+# The suite is in the installed package. Only the sdist says which of its tests apply to which database.
 SDIST = ("sqlalchemy==2.1.10", "fea5643722303be9cd9a9bb18924fb451046522d3a83d9b1dea118411575b182")
 
 
@@ -36,14 +36,14 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("driver", ["quorate", "quorate_async"])
-@pytest.mark.parametrize("locks", ["rows", "database"])
-def test_only_known_tests_of_sqlalchemy_fail(driver: str, locks: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("backend", ["postgresql", "sqlite"])
+def test_only_known_tests_of_sqlalchemy_fail(driver: str, backend: str, tmp_path: Path) -> None:
     assert SDIST[0] == f"sqlalchemy=={version('sqlalchemy')}", "take the hash of the sdist from requirements.lock"
     suite, report = from_index(*SDIST, sdist=True, is_isolated=True), tmp_path / "report.xml"
     # With -s, the suite uses the installed package.
-    command = [sys.executable, "-s", HERE / "alchemy_suite.py", locks, suite / "test/dialect/test_suite.py", "-qq"]
+    command = [sys.executable, "-s", HERE / "alchemy_suite.py", backend, suite / "test/dialect/test_suite.py", "-qq"]
     command += [
-        f"--dburi=sqlite+{driver}:///suite?directory=:memory:",
+        f"--dburi={backend}+{driver}:///suite?directory=:memory:",
         f"--junitxml={report}",
         "-p",
         "no:cacheprovider",
@@ -53,11 +53,9 @@ def test_only_known_tests_of_sqlalchemy_fail(driver: str, locks: str, tmp_path: 
     results: dict[str, bool] = {}
     for case in ET.parse(report).iter("testcase"):
         if case.find("skipped") is None:
-            name = (
-                f"{case.attrib['classname'].partition('test_suite.')[2].partition('_sqlite')[0]}.{case.attrib['name']}"
-            )
+            name = f"{case.attrib['classname'].partition('test_suite.')[2].partition('_' + backend)[0]}.{case.attrib['name']}"
             results[name] = results.get(name, True) and case.find("failure") is None and case.find("error") is None
-    if locks == "rows":
-        check_results(results, HERE / "sqlalchemy.txt", HERE / "sqlalchemy_rows.txt", passed_count_min=1290)
+    if backend == "postgresql":
+        check_results(results, HERE / "sqlalchemy.txt", HERE / "sqlalchemy_postgresql.txt", passed_count_min=1480)
     else:
         check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)

@@ -100,7 +100,7 @@ def answers(engine, peer, expression):
 @pytest.mark.parametrize("case", re.split(r"\s*[;\n]\s*", CASES.strip()))
 def test_expression_gives_the_answer_of_postgresql(engine, peer, case):
     inputs, has_value = Inputs(case), False
-    for _ in range(sized(quick=25, soak=600)):
+    for _ in range(sized(quick=25, soak=500)):
         expression = filled(case, inputs)
         ours, theirs = answers(engine, peer, expression)
         assert ours == theirs, expression

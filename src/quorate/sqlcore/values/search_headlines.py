@@ -133,7 +133,9 @@ class _Excerpts:
 
     def _stretched(self, edge: int, step: int, words_count: int, taken: set[int]) -> int:
         index = edge
-        while words_count > 0 and 0 <= index + step <= self._last and index + step not in taken:
+        while words_count > 0 and 0 <= index + step <= self._last:
+            if index + step in taken and not self._pieces[index + step].is_copy:
+                break
             index += step
             words_count -= self._length(index, index)
         return next(filter(self._is_good_end, range(index, edge, -step)), edge)

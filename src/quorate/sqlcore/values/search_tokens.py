@@ -19,7 +19,7 @@ SPACES: Final = " \t\n\r\v\f\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u20
 _LETTER, _MARK, _OTHER = "é", "´", "¤"
 _NAME: Final = r"\w[\w-]*+(?:\.\w[\w-]*+)*+"
 _DOTS: Final = r"\.\.(?=[/\s]|\Z)"
-_STEP: Final = rf"(?:/(?:[.~]/)*+(?:[.~]?{_NAME}|{_DOTS}))"
+_STEP: Final = rf"(?:/(?:[.~]/){{0,100}}+(?:[.~]?{_NAME}|{_DOTS}))"
 _EXPONENT: Final = r"(?:e[+-]?\d+)"
 _ATTRIBUTES: Final = r"""(?:[\w\s=#/:.&?%~-]++|"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')*+>"""
 
@@ -76,6 +76,8 @@ class _Scanner:
         self._is_in_script = False
         # No host begins before this place. It keeps the time linear for a text such as a_a_a_a.
         self._hostless_end = 0
+        # Likewise for comments without an end.
+        self._last_comment_end = text.rfind("-->")
 
     def _take(self, kind: TokenKind, end: int) -> SearchToken:
         start, self.place = self.place, end
@@ -99,7 +101,8 @@ class _Scanner:
             return self._address() or self._word()
         if first == "<" and (script := _SCRIPT.match(self._outline, self.place)):
             self._is_in_script = not script[1]
-        found = _SIGNS.match(self._outline, self.place)
+        is_open = self.place > self._last_comment_end and self._outline.startswith("<!--", self.place)
+        found = _SIGNS.match(self._outline, self.place, self.place + 2 if is_open else len(self._text))
         assert found is not None, "any character is at least a space"
         if self._is_in_script and found.lastgroup != "tag":
             end = self._outline.find("<", self.place + 1)
