@@ -9,11 +9,12 @@ import asyncio
 import contextlib
 import io
 import json
+import sqlite3
 import struct
 import time
 import zlib
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import NamedTuple
 
@@ -38,6 +39,8 @@ from quorate.doors.resp import RequestParser
 from quorate.kernel import GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, UsageError
 from quorate.services import Catalog
+from quorate.sqlcore.values.forms import form_of
+from quorate.sqlcore.values.library import IMPLEMENTATIONS
 from quorate.storage import MemoryDisk, blocks, chunks, inspect
 from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
@@ -278,6 +281,17 @@ def edn(data):
     return usable(read_jepsen, text.splitlines(keepends=True))
 
 
+def sql_documents(data: bytes) -> bool:
+    text, read_count = data.decode(errors="replace"), 0
+    readers = [form_of(name).parse for name in ("jsonb", "text[]", "tsvector", "tsquery")]
+    for name, first in [("to_tsvector", "simple"), ("websearch_to_tsquery", "simple"), ("jsonb_path_query", "[1]")]:
+        readers.append(partial(IMPLEMENTATIONS[f"pg_{name}"].function, first))
+    for read in readers:
+        with contextlib.suppress(sqlite3.Error):
+            read_count += read(text) is not None
+    return read_count > 2  # two of them take any text
+
+
 def histories(data):
     text = data.decode(errors="replace")
     readers = ((History.from_lines, data.splitlines()), (read_jepsen_json, text), (read_etcd_log, text.splitlines()))
@@ -437,6 +451,18 @@ TARGETS = {
         ],
         [*BLANKS, b"[", b"]", b'{"a":', b"\\ud83d", b'{"b64":"YQ=="}', b"NaN", b"1e999", b"jepsen.util - 1 :"],
     ),
+    "sql-documents": Target(
+        sql_documents,
+        [
+            b'{"a": [1.5, "x"]}',
+            b'{{a,"b c"},{NULL,d}}',
+            b"a:1A,2 b",
+            b"!a:* <-> (b | c)",
+            b"<i>a-b</i> a@b.org/c",
+            b"$.a[0] ? (@ > 1)",
+        ],
+        [b" ", b"[", b"{", b"(", b'"', b"\\", b"\\ud83d", b"1e999999", b"<!--", b"a_", b"./", b" or "],
+    ),
     "rdb": Target(import_file, [RDB_FILE], RDB_WORDS),
     "restore": Target(restore, [data for data, _ in VALUES.values()], RDB_WORDS),
     "json-lines": Target(
@@ -459,6 +485,7 @@ MODULES = {
     "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
+    "sql-documents": ("sqlcore.values",),
     "rdb": ("store.rdb", "api.transfer.rdb_files", "api.transfer.pieces"),
     "restore": ("store.rdb", "store.commands.dumps"),
     "json-lines": ("api.transfer.json_lines", "api.transfer.pieces", "store.rdb.elements"),

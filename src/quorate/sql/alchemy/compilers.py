@@ -53,7 +53,7 @@ class ResultContext(PGExecutionContext):
         convert = super().get_result_processor(type_, colname, coltype)
         if not str(coltype).startswith("json"):
             return convert
-        loads = self.dialect._json_deserializer or json.loads  # type: ignore[attr-defined]
+        loads = self.dialect._json_deserializer or json.loads
 
         def decoded(text: Any) -> Any:
             (value,) = mapped(loads, [text])

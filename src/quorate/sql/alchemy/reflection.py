@@ -85,9 +85,9 @@ class CatalogReflection:
         """Return the only schema."""
         return ["public"]
 
-    def has_schema(self, connection: Any, schema: str, **_: Any) -> bool:
+    def has_schema(self, connection: Any, schema_name: str, **_: Any) -> bool:
         """Return whether it is the only schema."""
-        return schema == "public"
+        return schema_name == "public"
 
     def has_multi_table(self, connection: Any, table_names: Any, schema: str | None = None, **_: Any) -> Any:
         """Return for each name whether a table or view has it."""

@@ -58,7 +58,8 @@ class _PathReader:
     """Turns a path of the default mode, `lax`, into a function."""
 
     def __init__(self, text: str) -> None:
-        self._text, self._tokens = text, ["", *reversed(_TOKEN.findall(text))]
+        self._text = text
+        self._tokens: list[str] = ["", *reversed(_TOKEN.findall(text))]
         self._predicates: set[_Path] = set()
         if len(self._tokens) > _TOKENS_MAX or text.count("(") > _TOKENS_MAX // 6:
             raise sql_error("54001", "the JSON path is too complex")
