@@ -66,6 +66,7 @@ class Item(Base):
         sa.Index("by_name", func.lower(name), unique=True, postgresql_where=is_new),
         sa.Index("by_price", price.desc().nulls_last(), day, postgresql_include=["name"]),
         sa.Index("by_words", words, postgresql_using="gin").ddl_if(dialect="postgresql"),
+        sa.Index("by_part", name, postgresql_using="gin", postgresql_ops={"name": "gin_trgm_ops"}),
         sa.Index("by_tags", tags, postgresql_using="gin"),
         sa.Index("by_data", data, postgresql_using="gin", postgresql_ops={"data": "jsonb_path_ops"}),
         sa.CheckConstraint("NOT data ?| ARRAY['secret']", name="open"),
@@ -94,6 +95,8 @@ def engines(place):
         theirs = sa.create_engine(url.replace(":", "+psycopg:", 1), connect_args={"options": "-c timezone=UTC"})
         both = [sa.create_engine("quorate://", connect_args=place), theirs]
         for engine in both:
+            with engine.begin() as connection:
+                connection.execute(text("CREATE EXTENSION pg_trgm"))
             Base.metadata.create_all(engine)
             with orm.Session(engine) as session, session.begin():
                 session.add_all([Shop(), *map(item, range(3), ["Émile", "zoë", "Zebra_1"])])
@@ -239,12 +242,19 @@ def test_alembic_changes_tables_without_batch_mode(engines):
 
 
 @pytest.mark.parametrize(
-    "condition", [Item.tags.contains(["c"]), Item.words.match("run"), Item.data.contains({"n": 0})]
+    "condition",
+    [
+        Item.tags.contains(["c"]),
+        Item.words.match("run"),
+        Item.name.icontains("BRA_1", autoescape=True),
+        Item.data.contains({"n": 0}),
+    ],
 )
 def test_gin_index_is_used(engines, condition):
     def explain(_connection, _cursor, statement, parameters, *_):
         return "EXPLAIN " + statement, parameters
 
+    compare(engines, lambda connection: sorted(connection.scalars(select(Item.id).where(condition))))
     with engines[0].connect() as connection:
         sa.event.listen(connection, "before_cursor_execute", explain, retval=True)
         assert "SEARCH items" in str(connection.scalars(select(Item.name).where(condition)).all())

@@ -50,6 +50,8 @@ def _with_prefix_range(condition: Value, scope: Scope) -> str:
 def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -> str:
     assert condition.call is not None, "the caller has checked it"
     form, operands = condition.call
+    if len(operands) == 3:  # LIKE with ESCAPE. A wildcard in place of that character only finds more rows.
+        operands = [operands[0], operands[1].renamed(f"replace({operands[1].sql}, {operands[2].sql}, '%')")]
     for operator, swapped in _OPERATORS[index.kind].items() if len(operands) == 2 else ():
         for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
             is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
