@@ -66,6 +66,9 @@ def _is_kept(flags: set[bytes], old: float | None, score: float) -> bool:
 
 
 def _set_scores(space: Space, value: SortedSet, scores: dict[bytes, float], olds: dict[bytes, float | None]) -> None:
+    if value.is_paged and len(scores) <= _SORTED_COUNT_MAX:
+        cast("PagedSortedSet", value).update(scores, olds)
+        return
     if value.is_paged:
         pairs = iter(scores.items())
         while portion := dict(islice(pairs, _SORTED_COUNT_MAX)):

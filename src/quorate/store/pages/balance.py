@@ -80,7 +80,7 @@ def _merge(file: PageFile, parent: Page, index: int) -> None:
     merged_bytes = left.own_bytes + right.own_bytes + (len(parent.keys[index]) if left.height else 0)
     if len(left.keys) + len(right.keys) > limits.cell_count_max or merged_bytes > limits.bytes_max:
         return
-    left = store.change(left_name)
+    left = file.change_child(parent, index - 1)
     left.keys += [parent.keys[index], *right.keys[1:]] if left.height else right.keys
     left.values += right.values
     left.counts += right.counts
@@ -88,7 +88,7 @@ def _merge(file: PageFile, parent: Page, index: int) -> None:
     left.recount()
     parent.remove(index, index + 1)
     parent.counts[index - 1], parent.sizes[index - 1] = left.count, left.size_bytes
-    store.drop(right_name)
+    store.drop(right_name[: len(file.id) + NUMBER_BYTES])
 
 
 def fit(file: PageFile, parent: Page, index: int, page: Page, edge: Edge) -> None:
@@ -118,6 +118,8 @@ def fit_root(file: PageFile, number: bytes, page: Page, edge: Edge) -> bytes:
         _split(file, root, 0, page, edge)
         number, page = file.create(root), root
     while page.height and len(page.keys) == 1:
+        if len(page.values[0]) > NUMBER_BYTES:  # a root has no patch
+            file.change_child(page := store.change(file.id + number), 0)
         store.drop(file.id + number)
         number = page.values[0]
         page = store.read(file.id + number)

@@ -1,5 +1,7 @@
 """A page of a tree, and the pages of one collection."""
 
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol, Self
 
 import msgspec
@@ -11,13 +13,25 @@ NUMBER_BYTES: Final = 6
 # What MessagePack adds to a key and its value, at most for all but very long ones.
 CELL_BYTES: Final = 6
 _PACKED_BYTES_MAX: Final = 16 << 10
+# A patch is an array in MessagePack. The last byte of this header is its length.
+_EMPTY_PATCH: Final = b"\xdc\0\0"
+_LENGTH_AT: Final = NUMBER_BYTES + 2
+_encode: Final = msgspec.msgpack.Encoder().encode
+changes_in: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes | None]]).decode
+"""Return the changes of a patch, oldest first."""
+
+
+def with_change(reference: bytes, key: bytes, value: bytes | None) -> bytes:
+    """Return the number and patch of a leaf with one more change."""
+    old = reference if len(reference) > NUMBER_BYTES else reference + _EMPTY_PATCH
+    return b"%b%c%b%b" % (old[:_LENGTH_AT], old[_LENGTH_AT] + 1, old[_LENGTH_AT + 1 :], _encode((key, value)))
 
 
 class Page(msgspec.Struct, array_like=True, gc=False):
     """A node of a counted B+tree. `keys` and `values` have the same length; so have the other lists of an inner page.
 
     The values of an inner page are the numbers of its children, and a key is the lower bound of its child. The first
-    key of an inner page has no meaning.
+    key of an inner page has no meaning. The number of a leaf may be followed by a patch; see `patches.py`.
     """
 
     # 0 for a leaf.
@@ -57,6 +71,20 @@ class Page(msgspec.Struct, array_like=True, gc=False):
         else:
             self.count, self.size_bytes = len(self.keys), sum(map(len, self.keys)) + sum(map(len, self.values))
 
+    def write(self, changes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """Set keys of a leaf, or remove those whose value is None."""
+        keys, values = self.keys, self.values
+        for key, value in changes:
+            index = bisect_left(keys, key)
+            if index < len(keys) and keys[index] == key:
+                self.size_bytes -= len(key) + len(values[index])
+                del keys[index], values[index]
+            if value is not None:
+                self.size_bytes += len(key) + len(value)
+                keys.insert(index, key)
+                values.insert(index, value)
+        self.count = len(keys)
+
     def remove(self, start: int, stop: int | None) -> None:
         """Remove cells; the caller corrects `count` and `size_bytes`."""
         del self.keys[start:stop], self.values[start:stop], self.counts[start:stop], self.sizes[start:stop]
@@ -88,6 +116,15 @@ class PageStore(Protocol):
     """Where pages are kept. A page's name is the id of its collection followed by its number."""
 
     limits: PageLimits
+    # Called with the name of each row whose content is about to change, if set.
+    on_write: Callable[[bytes], None] | None
+
+    @property
+    def has_patches(self) -> bool:
+        """Whether leaves may get patches. `read` then accepts a name that is followed by one."""
+
+    def may_contain(self, name: bytes, key: bytes) -> bool:
+        """Return False only if a leaf, without its patch, does not have a key."""
 
     def read(self, name: bytes) -> Page:
         """Return a page that the caller does not change. Raise Corrupt if it is missing."""
@@ -116,6 +153,15 @@ class PageFile(msgspec.Struct, array_like=True, dict=True):
     def bind(self, store: PageStore) -> None:
         """Set where the pages are; this is not stored."""
         self.store = store
+
+    def change_child(self, parent: Page, index: int) -> Page:
+        """Return a child of a page that is being changed, for a change in place."""
+        if len(reference := parent.values[index]) == NUMBER_BYTES:
+            return self.store.change(self.id + reference)
+        page = self.store.change(self.id + reference[:NUMBER_BYTES])
+        page.write(changes_in(reference[NUMBER_BYTES:]))
+        parent.values[index] = reference[:NUMBER_BYTES]
+        return page
 
     def create(self, page: Page) -> bytes:
         """Add a page and return its number. Numbers are never used again."""

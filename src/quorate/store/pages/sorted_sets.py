@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.store.pages import patches
 from quorate.store.pages.names import Names, key_of
 from quorate.store.pages.tree import Tree
 
@@ -14,6 +15,7 @@ _Pair: TypeAlias = tuple[float, bytes]
 _DOUBLE: Final = struct.Struct(">d")
 _INVERTED: Final = bytes(range(255, -1, -1))
 SCORE_BYTES: Final = 1 + _DOUBLE.size
+_PATCHED_COUNT_MAX: Final = 16
 
 
 def packed_score(score: float) -> bytes:
@@ -76,7 +78,7 @@ class Scores:
 
     def get(self, member: bytes) -> float | None:
         """Return the score of a member, or None."""
-        data = self._tree.get(key_of(member))
+        data = patches.get(self._tree, key_of(member))
         return None if data is None else _score(data)
 
 
@@ -109,6 +111,12 @@ class PagedSortedSet(Names):
 
     def update(self, scores: Mapping[bytes, float], old_scores: Mapping[bytes, float | None]) -> None:
         """Set scores, with one change of each page. `old_scores` has those members too, with None for new ones."""
+        store = self.file.store
+        # A set with few leaves has them all in memory, and many members at once often share theirs.
+        if len(scores) <= _PATCHED_COUNT_MAX and len(self) > store.limits.cell_count_max**2 and store.has_patches:
+            for member, score in scores.items():
+                self._patch(member, packed_score(score), old_scores[member])
+            return
         names, ranks = [], dict[bytes, bytes | None]()
         for member, score in scores.items():
             if (old := old_scores[member]) is not None:
@@ -118,6 +126,13 @@ class PagedSortedSet(Names):
             names.append((key_of(member), new))
         self.names.write(sorted(names, key=itemgetter(0)))
         self.ranks.write(sorted(ranks.items(), key=itemgetter(0)))
+
+    def _patch(self, member: bytes, new: bytes, old_score: float | None) -> None:
+        key, is_new, rank_bytes = key_of(member), old_score is None, SCORE_BYTES + len(member)
+        patches.write(self.names, key, new, is_new, is_new * (len(key) + SCORE_BYTES))
+        if old_score is not None:
+            patches.write(self.ranks, packed_score(old_score) + member, None, -1, -rank_bytes)
+        patches.write(self.ranks, new + member, b"", 1, rank_bytes)
 
     def remove(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
         """Remove members from both trees; return those that were there, with their stored scores."""

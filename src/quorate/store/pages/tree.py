@@ -16,7 +16,7 @@ from typing import TypeAlias
 import msgspec
 
 from quorate.store.pages.balance import Edge, fit, fit_root, is_too_large
-from quorate.store.pages.page import CELL_BYTES, Page, PageFile
+from quorate.store.pages.page import CELL_BYTES, NUMBER_BYTES, Page, PageFile
 from quorate.store.reply import CommandError
 
 _Path: TypeAlias = list[tuple[Page, int]]
@@ -164,7 +164,7 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
 
     def write(self, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Set keys, or remove those whose value is None. The keys are distinct and in order."""
-        change, prefix, done = self.file.store.change, self.file.id, 0
+        change_child, done = self.file.change_child, 0
         while done < len(changes):
             page, stop, key = self._changed_root(), len(changes), changes[done][0]
             path: _Path = []
@@ -177,23 +177,22 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
                         stop = bisect_left(changes, page.keys[index + 1], done, stop, key=_KEY)
                 is_first = is_first and not index
                 path.append((page, index))
-                page = change(prefix + page.values[index])
+                page = change_child(page, index)
             edge = Edge.NONE
             if is_last and (not page.count or key >= page.keys[-1]):
                 edge = Edge.LAST
             elif is_first and changes[stop - 1][0] <= page.keys[0]:
                 edge = Edge.FIRST
-            _write_leaf(page, changes[done:stop])
+            page.write(changes[done:stop])
             self._settle(path, page, edge)
             done = stop
 
     def _path_to(self, position: int) -> tuple[_Path, Page, int]:
-        change, prefix = self.file.store.change, self.file.id
         page, path = self._changed_root(), []
         while page.height:
             index, position = _child_at(page, position)
             path.append((page, index))
-            page = change(prefix + page.values[index])
+            page = self.file.change_child(page, index)
         return path, page, position
 
     def _edge(self, first: int, stop: int) -> Edge:
@@ -235,14 +234,14 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
         # From the right, and by position, because `fit` may merge children.
         while first < stop:
             index, last = _child_at(page, stop - 1)
-            count, name = min(last + 1, stop - first), self.file.id + page.values[index]
+            count, name = min(last + 1, stop - first), self.file.id + page.values[index][:NUMBER_BYTES]
             if count == page.counts[index]:
                 (store.drop if page.height == 1 else store.drop_later)(name)
                 page.count -= count
                 page.size_bytes -= page.sizes[index]
                 page.remove(index, index + 1)
             else:
-                child = store.change(name)
+                child = self.file.change_child(page, index)
                 self._cut(child, last + 1 - count, last + 1, edge)
                 fit(self.file, page, index, child, edge)
             stop -= count
@@ -255,7 +254,7 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
             yield number
             page = self.file.store.read(self.file.id + number)
             if page.height == 1:
-                yield from page.values
+                yield from (reference[:NUMBER_BYTES] for reference in page.values)
             elif page.height:
                 waiting += page.values
 
@@ -277,17 +276,3 @@ class Tree(msgspec.Struct, array_like=True, dict=True):
             assert child.height == page.height - 1, "all leaves have the same depth"
             assert (child.count, child.size_bytes) == (count, page.sizes[index]), "a parent has its child's totals"
         return page
-
-
-def _write_leaf(page: Page, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
-    keys, values, index = page.keys, page.values, 0
-    for key, value in changes:
-        index = bisect_left(keys, key, index)
-        if index < len(keys) and keys[index] == key:
-            page.size_bytes -= len(key) + len(values[index])
-            del keys[index], values[index]
-        if value is not None:
-            page.size_bytes += len(key) + len(value)
-            keys.insert(index, key)
-            values.insert(index, value)
-    page.count = len(keys)

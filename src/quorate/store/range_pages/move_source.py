@@ -17,13 +17,15 @@ from quorate.store import moves
 from quorate.store.commands.tenures import all_tenures
 from quorate.store.commands.transactions import named_keys
 from quorate.store.limits import ARGUMENT_BYTES_MAX
+from quorate.store.pages import patches
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, PageFile
+from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, changes_in
+from quorate.store.pages.sorted_sets import PagedSortedSet
 from quorate.store.range_pages import rows
 from quorate.store.slots import place_of
 from quorate.store.state.machine import KeyValueStore
 from quorate.store.state.ordered_keys import live_keys, prefix_end
-from quorate.store.state.page_space import OWNER, PAGE
+from quorate.store.state.page_space import OWNER, PAGE, PageSpace
 from quorate.store.state.space import Change, Space
 from quorate.store.state.values import Entry, Value, decode_entry
 
@@ -162,7 +164,7 @@ class MoveSource:
         place, name = _page_of(key)
         pages = self._states[place].pages
         if len(name) > _FILE_BYTES:
-            return rows.encode(_peek(pages, name))
+            return rows.encode(_without_patches(pages, name))
         entry = _peek(pages, OWNER + bytes([self._move.database]) + name)
         owner = entry.value if entry is not None else None
         if not isinstance(owner, bytes) or not owner.startswith(self._move.prefix):
@@ -219,6 +221,25 @@ def _row_of(place: int, name: bytes) -> bytes:
 def _page_of(key: bytes) -> tuple[int, bytes]:
     """Undo `_row_of`."""
     return int.from_bytes(key[len(rows.PAGES[0]) : _ID_AT]), PAGE + key[_ID_AT:]
+
+
+def _without_patches(pages: PageSpace, name: bytes) -> Entry[Value] | None:
+    """Return a page as it would be if all patches had been moved into their leaves. Ranges have none."""
+    entry = _peek(pages, name)
+    if entry is None or type(entry.value) is not Page:
+        return entry
+    page = entry.value.copy()
+    if page.height:
+        page.values = [reference[:NUMBER_BYTES] for reference in page.values]
+        return Entry(page, 0, 0)
+    # The collection may be in another database for now, and come back.
+    owners = (OWNER + space.prefix + name[:_FILE_BYTES] for space in pages.store.spaces)
+    head = next((pages.owner_of(row)[1] for row in owners if pages.peek(row)), None)
+    for tree in head.trees() if isinstance(head, PagedSortedSet) else ():
+        reference = patches.reference_for(tree, page.keys[0])
+        if reference[:NUMBER_BYTES] == name[_FILE_BYTES:] and len(reference) > NUMBER_BYTES:
+            page.write(changes_in(reference[NUMBER_BYTES:]))
+    return Entry(page, 0, 0)
 
 
 def _peek(space: Space, key: bytes) -> Entry[Value] | None:

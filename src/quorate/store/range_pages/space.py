@@ -25,6 +25,11 @@ class RangePages(PageSpace):
         self._key_prefix = prefix
         self._last_id = salt
 
+    @property
+    def has_patches(self) -> bool:
+        """Never, because clients read the pages of ranges too."""
+        return False
+
     def read(self, name: bytes) -> Page:
         """Return a page that the caller does not change."""
         return super().read(name) if name in self.table else self._snapshot.page(name)

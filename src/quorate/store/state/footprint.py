@@ -65,7 +65,8 @@ def changed_collection_bytes(entry: Entry[Value], last_bytes: int) -> int:
         if last_bytes:
             return last_bytes
         if type(value) is Page:
-            return max(2 * value.own_bytes + _overhead_bytes(value), _CHANGED_PAGE_BYTES_MIN)
+            patch_bytes = sum(map(len, value.values)) if value.height == 1 else 0
+            return max(2 * (value.own_bytes + patch_bytes) + _overhead_bytes(value), _CHANGED_PAGE_BYTES_MIN)
         if isinstance(value, Head):
             return CHANGED_KEY_BYTES + _overhead_bytes(value)
         size_bytes = value_bytes(value)

@@ -22,9 +22,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from quorate.kernel import errors
-from quorate.store.limits import CREATED_BYTES_PER_ELEMENT, LOOKED_UP, PageLimits
+from quorate.store.limits import CREATED_BYTES_PER_ELEMENT, LOADED_BYTES_PER_ELEMENT, LOOKED_UP, PageLimits
+from quorate.store.pages import patches
 from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, PageStore
+from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, PageStore, changes_in
 from quorate.store.runs import RUN_COUNT
 from quorate.store.state.open_leaves import OpenLeaves
 from quorate.store.state.ordered_keys import live_keys, prefix_end
@@ -39,6 +40,7 @@ PAGE_DB: Final = 0xFE
 PAGE: Final = b"p"
 OWNER: Final = b"o"
 WORK: Final = b"m"
+_NAME_BYTES: Final = len(PAGE) + 2 * NUMBER_BYTES
 _STATE: Final = b"s"
 _STATE_FORMAT: Final = struct.Struct(">QQQ")
 # What a page counts for the length of a slice. A command uses one of its elements, or all.
@@ -98,10 +100,28 @@ class PageSpace(Space):
             self.slices.count(_PAGE_ELEMENT_COUNT)
         entry = self.table.get(name)
         if entry is None or type(entry.value) is not Page:
+            if len(name) > _NAME_BYTES and self.has_patches:
+                page = self.read(name[:_NAME_BYTES]).copy()
+                page.write(changes_in(name[_NAME_BYTES:]))
+                return page
             entry = self.peek(name)
         if entry is None:
             raise errors.Corrupt(f"page {name.hex()} of a collection is missing")
         return entry.value  # type: ignore[return-value]  # `cast` is a call, and this is a hot path
+
+    @property
+    def has_patches(self) -> bool:
+        """Whether leaves may get patches."""
+        return self.store.format >= patches.FORMAT
+
+    def may_contain(self, name: bytes, key: bytes) -> bool:
+        """Return False only if a leaf does not have a key. The leaf stays packed."""
+        entry = self.table.get(name)
+        if entry is None and name not in self.table and (data := self.store.base.get(self.prefix + name)):
+            entry = self.table[name] = Entry(PackedLeaf(data), 0, 0)
+            self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT
+            self.store.cache.note_clean(self.db, name, len(data))
+        return entry is None or type(entry.value) is not PackedLeaf or key in entry.value.data
 
     def change(self, name: bytes) -> Page:
         """Return a page that the caller changes in place."""
@@ -271,6 +291,6 @@ class PageSpace(Space):
             return 1
         page = self.read(name)
         for number in page.values:
-            (self.drop if page.height == 1 else self.drop_later)(name[:-NUMBER_BYTES] + number)
+            (self.drop if page.height == 1 else self.drop_later)(name[:-NUMBER_BYTES] + number[:NUMBER_BYTES])
         self.drop(name)
         return 1 + len(page.values)
