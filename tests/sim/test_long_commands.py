@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from quorate.client import Connection
-from quorate.kernel import marks, milliseconds, seconds
+from quorate.kernel import marks, seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.server import long_commands, raft_recovery
@@ -29,7 +29,7 @@ LOCAL = [b"QUORATE.READ", b"local"]
 def _small_limits(monkeypatch):
     monkeypatch.setattr(raft_recovery, "Limits", lambda **given: Limits(command_element_count_max=400, **given))
     monkeypatch.setattr(slices, "PAUSE_ELEMENT_COUNT", 100)
-    monkeypatch.setattr(long_commands, "_PAUSE", milliseconds(10))
+    monkeypatch.setattr(long_commands, "_PAUSE_S", 0.01)
 
 
 def run(seed, main):
@@ -45,7 +45,7 @@ def run(seed, main):
 
 
 def test_a_command_that_outlasts_all_timeouts_costs_no_leader_request_or_lease(monkeypatch):
-    monkeypatch.setattr(long_commands, "_PAUSE", milliseconds(300))
+    monkeypatch.setattr(long_commands, "_PAUSE_S", 0.3)
     monkeypatch.setattr(slices, "PAUSE_ELEMENT_COUNT", 10)
 
     async def main(cluster, connect):

@@ -1,21 +1,22 @@
 """Runs the slices of a group's long commands (`store/state/slices.py`), and keeps clients away in the meantime."""
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from quorate.kernel import Duration, Instant, milliseconds
+from quorate.kernel import Instant
 from quorate.kernel.errors import StorageError
 from quorate.replication import Group
 from quorate.server.part import PartContext
 from quorate.store import NEEDS_LOG, Caller, Command, KeyValueStore, NeedsLog, Reply
 
 # A real event loop rounds it to its next turn. In the simulator it lets other events happen.
-_PAUSE: Final = Duration(100_000)
-_CHECKPOINT_POLL: Final = milliseconds(5)
+_PAUSE_S: Final = 0.0001
+_CHECKPOINT_POLL_S: Final = 0.005
 
 
 class LongCommands:
-    """The timer that runs slices, and the local reads that wait for them.
+    """The task that runs slices, and the local reads that wait for them.
 
     Args:
         query: answers a local read; NEEDS_LOG if it has become a long command.
@@ -29,7 +30,7 @@ class LongCommands:
         # All the time that long commands have taken. It does not count against leases.
         self.total_ns = 0
         self._counted_at = Instant(0)
-        self._is_stepping = False
+        self._task: asyncio.Task[None] | None = None
         # Whether entries have been waiting since a long write, for the checkpoint that frees its memory.
         self._is_saving = False
         # The callers whose local reads wait, each with the position of its last one. Later ones must not overtake it.
@@ -38,32 +39,30 @@ class LongCommands:
 
     def _begin(self) -> None:
         self._group.applying.is_suspended = True
-        if not self._is_stepping:
-            self._is_stepping, self._counted_at = True, self._clock.now()
-            self._clock.call_after(_PAUSE, self._step)
+        if self._task is None:
+            self._counted_at = self._clock.now()
+            self._task = self._context.env.background.spawn(self._run(), "run a long command", is_vital=True)
 
-    def _step(self) -> None:
-        slices, applying = self._state.slices, self._group.applying
-        if self._group.is_stopped or self._context.failed.done():
-            applying.stop()
-            return
-        if can_step := slices.can_step:
-            self._context.links.announce_busy()  # a slice cannot end within a sort, or a collection of garbage
-            try:
-                slices.step()
-            except Exception as cause:  # noqa: BLE001  (the node stops, because its state is half changed)
-                problem = StorageError(f"cannot finish a command: {type(cause).__name__}")
-                self._context.fail(cause if isinstance(cause, StorageError) else problem)
-                applying.stop()
-                return
-        self._count()
-        if slices.is_active:
-            self._clock.call_after(_PAUSE if can_step else _CHECKPOINT_POLL, self._step)
-            return
-        self._is_stepping, self._is_saving = False, slices.has_write or self._is_saving
-        applying.resume()
-        self._group.serve_reads()
-        self._context.turn.ask()
+    async def _run(self) -> None:
+        group, context = self._group, self._context
+        try:
+            while (slices := self._state.slices).is_active and not (group.is_stopped or context.failed.done()):
+                if can_step := slices.can_step:
+                    context.links.announce_busy()  # a slice cannot end within a sort, or a collection of garbage
+                    slices.step()
+                self._count()
+                if slices.is_active:
+                    await asyncio.sleep(_PAUSE_S if can_step else _CHECKPOINT_POLL_S)
+        except StorageError as cause:
+            context.fail(cause)
+        finally:
+            if self._state.slices.is_active:  # the node is stopping, and its state stays half changed
+                group.applying.stop()
+        if not slices.is_active:
+            self._task, self._is_saving = None, slices.has_write or self._is_saving
+            group.applying.resume()
+            group.serve_reads()
+            context.turn.ask()
 
     def _count(self) -> None:
         now = self._clock.now()
@@ -76,7 +75,7 @@ class LongCommands:
         answered_count = self._group.reads.lane.answered_count
         self._waiting = {caller: count for caller, count in self._waiting.items() if count > answered_count}
         self._is_saving = self._is_saving and self._group.applying.is_held()
-        if self._is_stepping or self._is_saving or self._state.slices.has_write:
+        if self._task is not None or self._is_saving or self._state.slices.has_write:
             self._count()
         elif self._clock.now() > self._counted_at + self._group.config.request_timeout:
             self._group.applying.excused_ns = 0

@@ -15,7 +15,6 @@ import msgspec
 
 from quorate.store import (
     OK,
-    BigNumber,
     Coordinate,
     KeyedRows,
     NilArray,
@@ -24,7 +23,7 @@ from quorate.store import (
     ReplyError,
     ReplySet,
     SimpleString,
-    VerbatimText,
+    commands,
     format_double,
 )
 
@@ -177,8 +176,10 @@ _ENCODERS: Final[dict[type, Callable[[Any, int], bytes]]] = {
     tuple: lambda reply, protocol: b"*%d\r\n%b" % (len(reply), _join(reply, protocol)),
     SimpleString: lambda reply, _: b"+%b\r\n" % _text(reply.text),
     ReplyError: lambda reply, _: b"-%b\r\n" % _text(f"{reply.code} {reply.text}" if reply.text else reply.code),
-    BigNumber: lambda reply, protocol: encode(bytes(reply), protocol) if protocol == RESP2 else b"(%b\r\n" % reply,
-    VerbatimText: lambda reply, protocol: (
+    commands.BigNumber: lambda reply, protocol: (
+        encode(bytes(reply), protocol) if protocol == RESP2 else b"(%b\r\n" % reply
+    ),
+    commands.VerbatimText: lambda reply, protocol: (
         encode(bytes(reply), protocol)
         if protocol == RESP2
         else b"=%d\r\n%b:%b\r\n" % (len(reply) + 4, reply.kind, reply)

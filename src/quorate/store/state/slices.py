@@ -100,7 +100,7 @@ class Slices:
         self._begin(write)
 
     def continue_write(self) -> list[Reply]:
-        """Return the reply to the long write if it has ended. Otherwise run a slice, for a host without a timer."""
+        """Return the reply to the long write if it has ended. Otherwise run a slice, for a host that runs none."""
         if self.can_step:
             self.step()
         self.has_write = self.is_active

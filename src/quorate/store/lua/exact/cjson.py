@@ -163,8 +163,13 @@ class Json(ExactLibrary):
 class _Reader:
     def __init__(self, library: Json, text: bytes) -> None:
         self._library, self._runtime, self._text = library, library.runtime, text
-        # Every position matches, if only as an empty token, so the search never skips anything.
-        self._next = _TOKEN.finditer(text).__next__
+        self._position = 0
+
+    def _next(self) -> re.Match[bytes]:
+        token = _TOKEN.match(self._text, self._position)
+        assert token is not None, "an invalid token matches as an empty one"
+        self._position = token.end()
+        return token
 
     def whole(self) -> Any:
         value = self._value(self._next(), 1)
