@@ -19,8 +19,11 @@ _Accessor: TypeAlias = Callable[[Any, dict[str, Any]], Iterable[Any]]
 
 _TOKENS_MAX: Final = 300
 _TOKEN: Final = re.compile(
-    r'"(?:[^"\\]|\\.)*+"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|\$?[\w\x80-\U0010ffff]+|[=!<>]=|<>|&&|\|\||\*\*|\S', re.ASCII
+    r'"(?:[^"\\]|\\.)*+"?|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|\$?[\w\x80-\U0010ffff]+|[=!<>]=|<>|&&|\|\||\*\*|\S', re.ASCII
 )
+_START: Final = re.compile(r'(?s)[@$"].*|-?[0-9].*|true|false|null')
+_KEY: Final = re.compile(r'(?s)\*+|["A-Za-z_\x80-\U0010ffff].*')
+_INDEX: Final = re.compile("[0-9]{1,9}|last")
 _ORDERS: Final = {"==": operator.eq, "!=": operator.ne, "<>": operator.ne, "<": operator.lt, "<=": operator.le,
                   ">": operator.gt, ">=": operator.ge}  # fmt: skip
 
@@ -75,8 +78,9 @@ class _PathReader:
             where = repr(self._tokens[-1]) if self._tokens[-1] else "its end"
             raise sql_error("0A000", f"the JSON path {self._text[:200]!r} is invalid or not supported at {where}")
 
-    def _next(self, pattern: str) -> str:
-        self._require(re.fullmatch(pattern, self._tokens[-1]))
+    def _next(self, expected: str | Callable[[str], object]) -> str:
+        word = self._tokens[-1]
+        self._require(word in expected.split() if isinstance(expected, str) else expected(word))
         return self._tokens.pop()
 
     def _predicate(self, path: _Path, *operands: _Path) -> _Path:
@@ -85,7 +89,7 @@ class _PathReader:
         return path
 
     def _enclosed(self) -> _Path:
-        _, path, _ = self._next(r"\("), self._joined("||"), self._next(r"\)")
+        _, path, _ = self._next("("), self._joined("||"), self._next(")")
         return path
 
     def _joined(self, sign: str) -> _Path:
@@ -108,7 +112,7 @@ class _PathReader:
         if sign == "starts":
             test = partial(_on_texts, str.startswith)
         elif sign == "like_regex":
-            flags = "p" + (parsed(self._next('"i?"')) if self._take("flag") else "")
+            flags = "p" + (parsed(self._next('"i" ""')) if self._take("flag") else "")
             test = partial(_on_texts, partial(patterns.regexp_like, flags=flags))
 
         def compared(names: dict[str, Any]) -> list[bool | None]:
@@ -129,7 +133,7 @@ class _PathReader:
             if self._take("is") and self._next("unknown"):
                 return self._predicate(lambda names: [one is None for one in inner(names)], inner)
             return inner
-        word = self._next(r'(?s)[@$"].*|-?[0-9].*|true|false|null')
+        word = self._next(_START.fullmatch)
         return lambda names: [names[word] if word[0] in "$@" else parsed(word)]
 
     def _value(self) -> _Path:
@@ -151,8 +155,8 @@ class _PathReader:
         return lambda item, names: [one for one in _unwrapped([item]) if all(test(names | {"@": one}))]
 
     def _member(self) -> _Accessor:
-        word = self._next(r'(?s)\*+|["A-Za-z_\x80-\U0010ffff].*')
-        if word in ("size", "type") and self._take("(") and self._next(r"\)"):
+        word = self._next(_KEY.fullmatch)
+        if word in ("size", "type") and self._take("(") and self._next(")"):
             return lambda item, _: [Decimal(len(_unwrapped([item]))) if word == "size" else kind_of(printed(item))]
         if word == "**":
             return lambda item, _: _descendants(item)
@@ -167,8 +171,8 @@ class _PathReader:
     def _subscripts(self) -> _Accessor:
         spans = [("0", "last")] if self._take("*") else []
         while not spans or self._take(","):
-            low = self._next("[0-9]{1,9}|last")
-            spans.append((low, self._next("[0-9]{1,9}|last") if self._take("to") else low))
+            low = self._next(_INDEX.fullmatch)
+            spans.append((low, self._next(_INDEX.fullmatch) if self._take("to") else low))
         self._next("]")
         cuts = [
             slice(-1 if low == "last" else int(low), None if high == "last" else int(high) + 1) for low, high in spans

@@ -13,7 +13,7 @@ from quorate.sqlcore.values.json_text import keys_of, kind_of, members_of, parse
 from quorate.sqlcore.values.signatures import function
 from quorate.sqlcore.values.types import NUMERIC, SqlType, sql_error
 
-IS_INDEX: Final = re.compile(r"\s*[+-]?\d{1,10}", re.ASCII).fullmatch
+IS_INDEX: Final = re.compile(r"\A\s*[+-]?\d{1,10}", re.ASCII).fullmatch
 
 
 def _both(heading: str) -> tuple[str, str]:

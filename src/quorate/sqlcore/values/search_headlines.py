@@ -16,7 +16,7 @@ from quorate.sqlcore.values.signatures import declare, function
 from quorate.sqlcore.values.types import sql_error
 
 _OPTION: Final = re.compile(
-    r"""([^\s=,]++)\s*+=\s*+(?:E?'((?:[^']|'')*+)'|"((?:[^"]|"")*+)"|([^\s'"][^\s,]*+))|[^\s,]""", re.ASCII
+    r"""([^\s=,]++)\s*+=\s*+(?:E?'((?:[^']|'')*+)'|"((?:[^"]|"")*+)"|([^\s'"][^\s,]*+))|[^\s,](?s:.*)""", re.ASCII
 )
 _NOT_WORDS: Final = ("space", "tag", "url", "compound")
 

@@ -4,7 +4,7 @@ The patterns run on an outline of the text, in which one character stands for ea
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -22,30 +22,27 @@ _DOTS: Final = r"\.\.(?=[/\s]|\Z)"
 _STEP: Final = rf"(?:/(?:[.~]/){{0,100}}+(?:[.~]?{_NAME}|{_DOTS}))"
 _EXPONENT: Final = r"(?:e[+-]?\d+)"
 _ATTRIBUTES: Final = r"""(?:[\w\s=#/:.&?%~-]++|"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')*+>"""
+_FLAGS: Final = re.ASCII | re.IGNORECASE | re.DOTALL
 
-
-def _pattern(text: str) -> re.Pattern[str]:
-    return re.compile(text, re.ASCII | re.IGNORECASE | re.DOTALL)
-
-
-_PLAIN: Final = _pattern(r"[a-zé]++(?=[\s,;!?)]|\.\s|\Z)")
-_WORD: Final = _pattern(r"\d*+[a-zé´][a-z\dé´]*+")
-_HYPHENS: Final = _pattern(r"(?:-(?:[a-zé]|\d++[a-zé´])[a-z\dé´]*+)++")
-_LABELS: Final = _pattern(r"[a-z\d]++(?:[._-][a-z\d]++)*+")
-_HOST: Final = _pattern(r"[a-z\d]++(?:[._-][a-z\d]++)*\.[a-z]{2,}+(?!\d)(?::\d+)?")
-_URL_PATH: Final = _pattern(r"/[!#-;=?-\[\]_a-z~]+")
-_SCIENTIFIC: Final = _pattern(rf"\d++{_EXPONENT}")
-_NUMBER: Final = _pattern(rf"\d++(?:\.\d++){{2,}}|[+-]?\d++(?:\.\d++)?{_EXPONENT}?")
-_PATH_END: Final = _pattern(rf"(?:\.{_NAME}|{_STEP}){_STEP}*+")
-_SIGNS: Final = _pattern(
+_PLAIN: Final = re.compile(r"[a-zé]++(?=[\s,;!?)]|\.\s|\Z)", _FLAGS)
+_WORD: Final = re.compile(r"\d*+[a-zé´][a-z\dé´]*+", _FLAGS)
+_HYPHENS: Final = re.compile(r"(?:-(?:[a-zé]|\d++[a-zé´])[a-z\dé´]*+)++", _FLAGS)
+_LABELS: Final = re.compile(r"[a-z\d]++(?:[._-][a-z\d]++)*+", _FLAGS)
+_HOST: Final = re.compile(r"[a-z\d]++(?:[._-][a-z\d]++)*\.[a-z]{2,}+(?!\d)(?::\d+)?", _FLAGS)
+_URL_PATH: Final = re.compile(r"/[!#-;=?-\[\]_a-z~]+", _FLAGS)
+_SCIENTIFIC: Final = re.compile(rf"\d++{_EXPONENT}", _FLAGS)
+_NUMBER: Final = re.compile(rf"\d++(?:\.\d++){{2,}}|[+-]?\d++(?:\.\d++)?{_EXPONENT}?", _FLAGS)
+_PATH_END: Final = re.compile(rf"(?:\.{_NAME}|{_STEP}){_STEP}*+", _FLAGS)
+_SIGNS: Final = re.compile(
     rf"(?P<tag><!--.*?-->|<(?:!d|\?(?-i:x)){_ATTRIBUTES}|<(?:/[a-z]|[a-z:_])[\wé:.-]*+(?:/?>|\s{_ATTRIBUTES}))"
     r"|(?P<markup>&(?:#x[\da-f]++|#\d++|[a-z:_][\wé:.-]*+);)"
     rf"|(?P<code>(?:~{_NAME}|{_DOTS}|[.~]?{_STEP}){_STEP}*+)"
     rf"|(?P<number>[+-](?!\d++\.\d++\.\d)\d++(?:\.\d++)?{_EXPONENT}?)"
-    r"|(?P<space>.[^a-z\dé<+&/-]*+)"
+    r"|(?P<space>.[^a-z\dé<+&/-]*+)",
+    _FLAGS,
 )
-_SCRIPT: Final = _pattern(r"<(/?)(?:script|style)[\s>]")
-_AFTER_COMPOUND: Final = _pattern(r"-[\d´]")
+_SCRIPT: Final = re.compile(r"<(/?)(?:script|style)[\s>]", _FLAGS)
+_AFTER_COMPOUND: Final = re.compile(r"-[\d´]", _FLAGS)
 
 
 class SearchToken(NamedTuple):
@@ -83,20 +80,20 @@ class _Scanner:
         start, self.place = self.place, end
         return SearchToken(kind, self._text[start:end])
 
-    def _end(self, pattern: re.Pattern[str], start: int) -> int:
-        found = pattern.match(self._outline, start)
+    def _end(self, match: Callable[[str, int], re.Match[str] | None], start: int) -> int:
+        found = match(self._outline, start)
         return found.end() if found else 0
 
     def _mail_end(self, sign: int) -> int:
-        is_possible = self._outline.startswith("@", sign) and not self._end(_SCIENTIFIC, sign + 1)
-        return self._end(_HOST, sign + 1) if is_possible else 0
+        is_possible = self._outline.startswith("@", sign) and not self._end(_SCIENTIFIC.match, sign + 1)
+        return self._end(_HOST.match, sign + 1) if is_possible else 0
 
     def tokens(self) -> list[SearchToken]:
         first = self._outline[self.place]
         if first.isalnum() and not self._is_in_script:
-            if end := self._end(_PLAIN, self.place):
+            if end := self._end(_PLAIN.match, self.place):
                 return [self._take("word", end)]
-            if end := self._end(_SCIENTIFIC, self.place):
+            if end := self._end(_SCIENTIFIC.match, self.place):
                 return [self._take("number", end)]
             return self._address() or self._word()
         if first == "<" and (script := _SCRIPT.match(self._outline, self.place)):
@@ -110,36 +107,36 @@ class _Scanner:
         return [self._take(found.lastgroup, found.end())]  # type: ignore[arg-type]
 
     def _address(self) -> list[SearchToken]:
-        if self.place < self._hostless_end or not (labels_end := self._end(_LABELS, self.place)):
+        if self.place < self._hostless_end or not (labels_end := self._end(_LABELS.match, self.place)):
             return []
         if end := self._mail_end(labels_end):
             return [self._take("code", end)]
-        if not (host_end := self._end(_HOST, self.place)):
+        if not (host_end := self._end(_HOST.match, self.place)):
             self._hostless_end = labels_end
             return []
         host = self._take("code", host_end)
-        if not (end := self._end(_URL_PATH, host_end)):
+        if not (end := self._end(_URL_PATH.match, host_end)):
             return [host]
         path = self._take("code", end)
         return [SearchToken("url", host.text + path.text), host, path]
 
     def _word(self) -> list[SearchToken]:
         outline, start = self._outline, self.place
-        if not (end := self._end(_WORD, start)):
-            end = self._end(_NUMBER, start)
-            path_end = outline[start:end].isdigit() and outline.startswith("/", end) and self._end(_PATH_END, end)
+        if not (end := self._end(_WORD.match, start)):
+            end = self._end(_NUMBER.match, start)
+            path_end = outline[start:end].isdigit() and outline.startswith("/", end) and self._end(_PATH_END.match, end)
             return [self._take("code", path_end) if path_end else self._take("number", end)]
         word = outline[start:end]
         if word.isascii() and word.isalpha() and outline.startswith("://", end):
             return [self._take("markup", end + 3)]
         may_be_code = word.isascii() or any(map(str.isdigit, word))
-        if may_be_code and (code_end := self._mail_end(end) or self._end(_PATH_END, end)):
+        if may_be_code and (code_end := self._mail_end(end) or self._end(_PATH_END.match, end)):
             return [self._take("code", code_end)]
-        if not (compound_end := self._end(_HYPHENS, end)):
+        if not (compound_end := self._end(_HYPHENS.match, end)):
             return [self._take("word", end)]
         whole = self._take("compound", compound_end)
         parts = [SearchToken("space" if part == "-" else "word", part) for part in re.split("(-)", whole.text)]
-        if self._end(_AFTER_COMPOUND, compound_end):  # this hyphen is not the sign of a number
+        if self._end(_AFTER_COMPOUND.match, compound_end):  # this hyphen is not the sign of a number
             parts.append(self._take("space", compound_end + 1))
         return [whole, *parts]
 

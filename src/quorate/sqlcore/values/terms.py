@@ -24,7 +24,7 @@ _TERM_LENGTH_MAX: Final = 100
 _HIGHEST: Final = "\U0010ffff" * _TERM_LENGTH_MAX
 _FRACTION: Final = re.compile(r"-?[0-9]+\.[0-9]+")
 # Equal intervals, and equal documents, can have very different texts.
-_HAS_MANY_FORMS: Final = re.compile(r"[\[{]|-?[0-9]+(?: year| mon| day|:[0-9]{2}:)").match
+_HAS_MANY_FORMS: Final = re.compile(r"\A[\[{]|\A-?[0-9]+(?: year| mon| day|:[0-9]{2}:)").match
 _BY_FREQUENCY: Final = " etaoinsrhldcumfpgwyb"
 
 
