@@ -132,7 +132,7 @@ class CachedBucket:
 
         for offset in range(start - start % CHUNK_BYTES, end, CHUNK_BYTES):
             key = f"{info.sha256}:{offset}"
-            chunk = self._cache.get(key) or await asyncio.shield(
+            chunk: bytes = self._cache.get(key) or await asyncio.shield(
                 self._shared(key, functools.partial(fetch, key, offset))
             )
             yield chunk[max(0, start - offset) : end - offset]

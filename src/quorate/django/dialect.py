@@ -7,7 +7,6 @@ with a replacement for it. So psycopg is not needed, and a real PostgreSQL in th
 import builtins
 import importlib.util
 import ipaddress
-import math
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final

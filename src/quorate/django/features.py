@@ -16,4 +16,4 @@ class DatabaseFeatures(PostgresFeatures):
     supports_tablespaces = False
     supported_explain_formats = frozenset(["TEXT"])
     create_test_procedure_without_params_sql = create_test_procedure_with_int_param_sql = None
-    test_collations = dict.fromkeys(("deterministic", "non_default", "virtual"), "C")  # noqa: RUF012
+    test_collations = dict.fromkeys(("deterministic", "non_default", "virtual"), "C")

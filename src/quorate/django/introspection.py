@@ -111,7 +111,7 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
 def _field_of(column: ColumnDefinition) -> Any:
     kind, (first, second, *_) = column.type.name, (*column.type.modifiers, None, None)
     length = first if kind in {"text", "bpchar"} else None
-    return _Field(
+    return _Field(  # type: ignore[call-arg]  # mypy does not see the fields of Django
         name=column.name,
         type_code="varchar" if length else kind,
         display_size=length,

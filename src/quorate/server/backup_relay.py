@@ -66,7 +66,8 @@ class BackupRelay:
             del self._waiting[token]
         if not answer.done():
             raise Unreachable(f"node {node} is not reachable")
-        return answer.result()
+        result: tuple[str, bytes | int] = answer.result()
+        return result
 
     def _on_request(self, sender: NodeId, payload: bytes) -> None:
         async def answer(token: int, args: list[bytes]) -> None:

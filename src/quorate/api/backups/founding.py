@@ -274,7 +274,7 @@ async def _fill_ranges(member: Member, part: str, pairs: Iterable[Pair], progres
     # A reader gets the pages as of the last commit in the range of their head, so the heads must come later.
     waiting, checked_count = iter(heads.items()), 0
     while rows := [(key, 0, value) for key, value in islice(waiting, BLOCK_ROW_COUNT)]:
-        await write_rows(keyspace, rows)
+        await write_rows(keyspace, list(rows))
     async for key, _time, stored in _current_rows(keyspace):
         progress.tell(f"checking {part}", checked_count := checked_count + 1, 0, "rows")
         if stored and _is_compared(key, stored):

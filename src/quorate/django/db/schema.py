@@ -106,7 +106,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
                 self.execute(f"DROP {kind} IF EXISTS {self.quote_name(name)}", None)
             super()._remake_table(model, create_field, delete_field, alter_fields)
             for _, _, text in kept:
-                if _REMOVED not in text and not any(_ends_index(*pair, text) for pair in alter_fields or ()):
+                if _REMOVED not in text and not any(_ends_index(old, new, text) for old, new in alter_fields or ()):
                     self.execute(text, None)
 
     def _rename(self, model: Any, renames: dict[str, str]) -> None:

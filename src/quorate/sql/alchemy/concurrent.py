@@ -29,7 +29,7 @@ def _is_generated(context: Any) -> bool:
     return statement is not None and not isinstance(statement, TextClause)
 
 
-class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):
+class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
     """Locks rows, and is read committed by default."""
 
     supports_statement_cache = True
@@ -128,7 +128,7 @@ class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):
         raise unsupported("two-phase commit")
 
 
-class AsyncConcurrentDialect(AsyncQuorateDialect, ConcurrentDialect):
+class AsyncConcurrentDialect(AsyncQuorateDialect, ConcurrentDialect):  # type: ignore[misc]  # as above
     """The same for `create_async_engine`."""
 
     supports_statement_cache = True

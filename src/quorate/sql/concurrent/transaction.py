@@ -331,9 +331,7 @@ class RowTransaction:
         space, engine = self.space, self.space.engine
         if space.has_foreign_keys and (self.needs_full_check or engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]):
             schema = Schema(engine)
-            for child, number in engine.execute(
-                'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
-            ).fetchall():
+            for child, number in list(engine.execute('SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check')):
                 if any(map(space.deferrals.is_immediate, schema.table(engine, child).references[number : number + 1])):
                     raise broken_foreign_key()
 

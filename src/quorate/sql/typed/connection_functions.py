@@ -70,7 +70,7 @@ class ConnectionFunctions:
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
         register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
-        register("pg_now", lambda: self._time(self._transaction_ns), 0, deterministic=True)
+        register("pg_now", lambda *_: self._time(self._transaction_ns), 0, deterministic=True)
         register(
             "pg_statement_time", self._recorded("time", lambda: self._time(self._statement_ns)), 0, deterministic=True
         )

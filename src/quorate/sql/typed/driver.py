@@ -213,7 +213,7 @@ class TypedDriver:
             self._connection._before_driven(is_write=True, is_rows=False)
             yield
         except BaseException:
-            failure = driver.tx and driver.tx.failure
+            failure = driver.tx.failure if driver.tx else None
             with contextlib.suppress(sqlite3.Error):  # the transaction has ended, and the first error says why
                 for text in (
                     ["ROLLBACK"] if is_alone else ["ROLLBACK TO quorate_statement", "RELEASE quorate_statement"]

@@ -79,7 +79,7 @@ class Unit:
             if not isinstance(value := self.values[number := int(found[1])], kind):
                 return found[0]
             self.pinned[number, same] = value
-            return literal(value)
+            return literal(self.values[number])
 
         return _MARKED.sub(shown, sql)
 

@@ -90,7 +90,7 @@ def _star(_term: nodes.Star, _scope: Scope) -> Value:
 def _cast(term: nodes.Cast, scope: Scope) -> Value:
     target, inner, collation = term.type, term.term, ""
     if target.element == DYNAMIC:
-        if (labels := scope.unit.relations and scope.unit.relations.enums().get(term.name)) is None:
+        if (labels := scope.unit.relations.enums().get(term.name) if scope.unit.relations else None) is None:
             raise sql_error("42704", f'type "{term.name}" does not exist')
         target, collation = (TEXT.array, "") if target.is_array else (TEXT, enum_collation(labels))
     if target.is_array and isinstance(inner, Operation) and inner.name == "array":
