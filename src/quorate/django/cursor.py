@@ -20,6 +20,8 @@ _GENERATORS: Final = frozenset([compiler.__name__, BaseDatabaseSchemaEditor.__mo
 _CALLER_COUNT_MAX: Final = 24
 _PLACEHOLDER: Final = re.compile(r"%(?:[%s]|\((.*?)\)s)")
 _QUESTION_MARK: Final = re.compile(r"""(?:\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/)|(\?)""", re.DOTALL)
+# It works on PostgreSQL, because psycopg writes the number between the quotes.
+_IN_INTERVAL: Final = re.compile(r"\bINTERVAL\s*'(%(?:\(\w+\))?s)( ?\w+)'", re.IGNORECASE)
 _WITHOUT_PARAMETERS: Final = frozenset(["create", "alter", "drop", "comment", "set", "pragma"])
 # What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.
 _EXTENSION_QUERY: Final = "SELECT 1 FROM pg_extension WHERE extname = %s"
@@ -44,6 +46,8 @@ def _with_question_marks(query: str, *, has_operators: bool) -> tuple[str, list[
     """Return a statement with the placeholders of a typed connection, and their names if they had any."""
     if has_operators and "?" in query:
         query = _QUESTION_MARK.sub(lambda found: "??" if found[1] else found[0], query)
+    if "'%" in query:
+        query = _IN_INTERVAL.sub(r"CAST(concat(\1, '\2') AS interval)", query)
     if "%%" not in query and "%(" not in query:
         return query.replace("%s", "?"), []
     names = list(filter(None, _PLACEHOLDER.findall(query)))

@@ -10,7 +10,7 @@ class DatabaseFeatures(PostgresFeatures):
 
     minimum_database_version = None
     closed_cursor_error_class = ProgrammingError
-    prohibits_null_characters_in_text_exception = DataError, "cannot contain NUL"
+    prohibits_null_characters_in_text_exception = DataError, "text fields cannot contain NUL (0x00) bytes"
     supports_virtual_generated_columns = True
     can_introspect_materialized_views = False
     supports_tablespaces = False

@@ -42,12 +42,12 @@ PARTS = {
         """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
         delete_regress force_insert_update field_defaults fixtures fixtures_regress async
         serializers.test_data serializers.test_natural test_runner.tests.AutoIncrementResetTest""",
-        {NEW: 763},
+        {NEW: 799},
     ),
     "ordering": (
         """distinct_on_fields ordering dates datetimes extra_regress filtered_relation null_fk_ordering datatypes
         custom_lookups foreign_object model_regress reserved_names string_lookup validation xor_lookups""",
-        {NEW: 300},
+        {NEW: 338},
     ),
     "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 405}),
 }

@@ -37,7 +37,9 @@ class DatabaseClient(BaseDatabaseClient):
         """Run the shell with the level and the timeouts of the project."""
         given, settings = self.connection.get_connection_params(), self.connection.settings_dict
         options = {key: parse_span(given[key], key) for key in _TIMEOUTS if given.get(key) is not None}
-        options |= {key: given[key] for key in ("isolation", "cache_bytes", "dialect", "collation") if given.get(key)}
+        options |= {key: given[key] for key in ("isolation", "cache_bytes", "collation") if given.get(key)}
+        if "dialect" in given:
+            parameters = [f"--dialect={given['dialect']}", *parameters]
         args, login = self.settings_to_cmd_args_env(
             settings | {"NAME": with_options(str(settings["NAME"]), options)}, parameters
         )

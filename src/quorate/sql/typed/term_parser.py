@@ -250,6 +250,8 @@ class TermParser(Reader, ABC):
         elif word == "array" and self.word == "[":
             self._only_generated("ARRAY[a, b]", "array_of(a, b), or pass a list as a parameter")
             term = self._array()
+        elif word in ("interval", "date", "time", "timestamp", "timestamptz") and self.word in ("?", "null"):
+            term = nodes.Cast(Constant(None) if self.take("null") else self._parameter(), SqlType(word))
         elif self.is_string or self.take("with time zone", "without time zone"):
             self.place = start
             term = self._typed_literal()

@@ -31,6 +31,7 @@ class Answers(Migrating):
     def test_raw_statements_take_values_as_psycopg_does(self):
         items = self.create(name=models.TextField())
         self.assertEqual(sql("SELECT 0.1 * %s, 7 %% %s, '?%%s'", 1.1, 4), [(Decimal("0.11"), 3, "?%s")])
+        self.assertEqual(sql("SELECT INTERVAL %s + interval '%s days'", "2 hours", 3), [(timedelta(days=3, hours=2),)])
         sql("ALTER TABLE shop_item ALTER name SET DEFAULT %s", "it's")
         sql("INSERT INTO shop_item (id) VALUES (1-%s); INSERT INTO shop_item VALUES (7, %s)", -1, "a;b")
         found = items.raw("SELECT * FROM shop_item WHERE id IN (%(n)s, %(n)s + 5)", {"n": 2, "other": object()})
@@ -57,6 +58,11 @@ class Answers(Migrating):
             )
             self.assertRaisesMessage(DatabaseError, "Europe/Berlin", sql, "SELECT to_timestamp('2024', 'YYYY')")
         self.assertEqual(items.get().at, datetime(2024, 3, 30, 23, 30, tzinfo=UTC))
+
+    def test_the_shell_has_the_dialect_of_the_project(self):
+        items = self.create(name=models.TextField())
+        call_command("dbshell", "--", "INSERT INTO shop_item (name) VALUES (upper('é'))")
+        self.assertEqual(items.get().name, "É")
 
     def test_the_order_of_bytes_is_an_option(self):
         for options, expected in [({"collation": "C"}, "Baä"), ({}, "aäB")]:
