@@ -38,7 +38,10 @@ class LongCommands:
         state.on_long = self._begin
 
     def _begin(self) -> None:
-        self._group.applying.is_suspended = True
+        applying = self._group.applying
+        applying.is_suspended = True
+        # The attempt in one piece has taken time too, which is not measured.
+        applying.excused_ns = max(applying.excused_ns, self._group.config.request_timeout)
         if self._task is None:
             self._counted_at = self._clock.now()
             self._task = self._context.env.background.spawn(self._run(), "run a long command", is_vital=True)
