@@ -39,8 +39,8 @@ from quorate.doors.resp import RequestParser
 from quorate.kernel import GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, UsageError
 from quorate.services import Catalog
-from quorate.sqlcore.values.forms import form_of
-from quorate.sqlcore.values.library import IMPLEMENTATIONS
+from quorate.sqlvalues.forms import form_of
+from quorate.sqlvalues.library import IMPLEMENTATIONS
 from quorate.storage import MemoryDisk, blocks, chunks, inspect
 from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
@@ -485,7 +485,7 @@ MODULES = {
     "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
-    "sql-documents": ("sqlcore.values",),
+    "sql-documents": ("sqlvalues",),
     "rdb": ("store.rdb", "api.transfer.rdb_files", "api.transfer.pieces"),
     "restore": ("store.rdb", "store.commands.dumps"),
     "json-lines": ("api.transfer.json_lines", "api.transfer.pieces", "store.rdb.elements"),

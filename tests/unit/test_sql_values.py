@@ -9,9 +9,9 @@ from decimal import Decimal
 import apsw
 import pytest
 
-from quorate.sqlcore.values import letters, library
-from quorate.sqlcore.values.dictionary import text_key
-from quorate.sqlcore.values.patterns import regexp_like
+from quorate.sqlvalues import letters, library
+from quorate.sqlvalues.dictionary import text_key
+from quorate.sqlvalues.patterns import regexp_like
 from tests.contract.postgresql.samples import LETTERS
 
 

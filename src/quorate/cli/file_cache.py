@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.kernel.errors import QuorateError
-from quorate.services.objects import CHUNK_BYTES, Bucket, ObjectInfo, ObjectReader
+from quorate.services import objects
 
 log = logging.getLogger(__name__)
 
@@ -94,17 +94,17 @@ def _on_disk(size: int) -> int:
 class CachedBucket:
     """Reads a bucket through a cache. Simultaneous requests for one record or chunk share one read."""
 
-    def __init__(self, bucket: Bucket, cache: DiskCache) -> None:
+    def __init__(self, bucket: objects.Bucket, cache: DiskCache) -> None:
         self._bucket, self._cache = bucket, cache
         self._reads: dict[str, asyncio.Task[Any]] = {}
         # After the cluster has failed to answer, requests for cached files do not wait for it until this time.
         self._impatient_until = 0.0
 
-    async def info(self, name: str) -> ObjectInfo:
+    async def info(self, name: str) -> objects.ObjectInfo:
         """Return the record of an object, or raise FileNotFoundError."""
         key = f"{self._bucket.name}/{name}"
         data = self._cache.get(key)
-        checked_at, known = msgspec.json.decode(data, type=tuple[float, ObjectInfo]) if data else (0.0, None)
+        checked_at, known = msgspec.json.decode(data, type=tuple[float, objects.ObjectInfo]) if data else (0.0, None)
         if known and 0 <= time.time() - checked_at < FRESH_S:
             return known
         read = self._shared(key, lambda: self._open(name))
@@ -115,29 +115,29 @@ class CachedBucket:
             if not read.done() or isinstance(read.exception(), QuorateError):
                 self._impatient_until = time.monotonic() + FRESH_S
                 return known
-        reader: ObjectReader = await asyncio.shield(read)
+        reader: objects.ObjectReader = await asyncio.shield(read)
         return reader.info
 
-    async def stream(self, info: ObjectInfo, start: int, end: int) -> AsyncIterator[bytes]:
+    async def stream(self, info: objects.ObjectInfo, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes [start:end] of this version, or raise Replaced."""
-        reader: ObjectReader | None = None
+        reader: objects.ObjectReader | None = None
 
         async def fetch(key: str, offset: int) -> bytes:
             nonlocal reader
             reader = reader or await self._open(info.name)
             if reader.info.sha256 != info.sha256:
                 raise Replaced(f"{info.name!r} was replaced during a download")
-            self._cache.put(key, chunk := await reader.read(offset, offset + CHUNK_BYTES))
+            self._cache.put(key, chunk := await reader.read(offset, offset + objects.CHUNK_BYTES))
             return chunk
 
-        for offset in range(start - start % CHUNK_BYTES, end, CHUNK_BYTES):
+        for offset in range(start - start % objects.CHUNK_BYTES, end, objects.CHUNK_BYTES):
             key = f"{info.sha256}:{offset}"
-            chunk: bytes = self._cache.get(key) or await asyncio.shield(
-                self._shared(key, functools.partial(fetch, key, offset))
-            )
+            chunk = self._cache.get(key) or b""
+            if not chunk:
+                chunk = await asyncio.shield(self._shared(key, functools.partial(fetch, key, offset)))
             yield chunk[max(0, start - offset) : end - offset]
 
-    async def _open(self, name: str) -> ObjectReader:
+    async def _open(self, name: str) -> objects.ObjectReader:
         key, asked_at = f"{self._bucket.name}/{name}", time.time()
         try:
             reader = await self._bucket.open(name)

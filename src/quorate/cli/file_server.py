@@ -15,7 +15,7 @@ from quorate.api import connect
 from quorate.cli.access import Access
 from quorate.cli.file_cache import CachedBucket, DiskCache, Replaced
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.services.objects import downloads
+from quorate.services import objects
 
 _Part = h11.Response | h11.Data
 
@@ -89,12 +89,12 @@ class FileServer:
         path, _, query = request.target.decode().partition("?")
         if not (prefix := max(filter(path.startswith, self._buckets), key=len, default="")):
             raise FileNotFoundError(path)
-        bucket, name = self._buckets[prefix], downloads.object_name(unquote(path.removeprefix(prefix)), query)
-        if name.startswith(downloads.PRIVATE_FOLDER) and not await _is_signed(bucket, name, query):
+        bucket, name = self._buckets[prefix], objects.downloads.object_name(unquote(path.removeprefix(prefix)), query)
+        if name.startswith(objects.downloads.PRIVATE_FOLDER) and not await _is_signed(bucket, name, query):
             yield _refusal(HTTPStatus.FORBIDDEN)
             return
         info, asked = await bucket.info(name), {key.decode(): text.decode("latin-1") for key, text in request.headers}
-        status, headers, start, end = downloads.download_of(info, request.method.decode(), asked)
+        status, headers, start, end = objects.downloads.download_of(info, request.method.decode(), asked)
         first = await anext(pieces := bucket.stream(info, start, end), b"")
         yield h11.Response(status_code=status, headers=list(headers.items()))
         yield h11.Data(first)
@@ -104,11 +104,11 @@ class FileServer:
 
 async def _is_signed(bucket: CachedBucket, name: str, query: str) -> bool:
     try:
-        info = await bucket.info(downloads.SIGNING_KEY)
+        info = await bucket.info(objects.downloads.SIGNING_KEY)
     except FileNotFoundError:
         return False
     key = b"".join([piece async for piece in bucket.stream(info, 0, info.size_bytes)])
-    return downloads.is_signed(key, name, query, time.time())
+    return objects.downloads.is_signed(key, name, query, time.time())
 
 
 def _refusal(status: HTTPStatus, *headers: tuple[str, str]) -> h11.Response:

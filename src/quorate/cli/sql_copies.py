@@ -53,8 +53,7 @@ class _Report:
 def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is_partial: bool) -> None:
     """Import or export a whole database."""
     try:
-        from quorate.sql.moving.exports import export_postgresql
-        from quorate.sql.moving.imports import import_postgresql
+        from quorate.sql import moving
     except ImportError as cause:
         raise UsageError(f"a copy with PostgreSQL needs psycopg: install the extra `postgresql` ({cause})") from cause
     database, report = for_copy(open_, must_exist=not imports), _Report()
@@ -63,19 +62,19 @@ def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is
             typed = open_(
                 dialect="postgresql", isolation=None, isolation_level=None, statement_timeout=0, idle_timeout=0
             )
-            counts = import_postgresql(url, typed, database, report, replace=replace, is_partial=is_partial)
+            counts = moving.import_postgresql(url, typed, database, report, replace=replace, is_partial=is_partial)
         else:
-            counts = export_postgresql(url, database, report, replace=replace, is_partial=is_partial)
+            counts = moving.export_postgresql(url, database, report, replace=replace, is_partial=is_partial)
     places = f"from PostgreSQL into {database.name}" if imports else f"from {database.name} into PostgreSQL"
     echo(f"copied and verified {sum(counts.values()):,} rows {places}")
 
 
 def keep_mirror(open_: Opener, path: Path, *, replace: bool, is_once: bool) -> None:
     """Update a mirror until the command is stopped. While the cluster is unreachable, the file stays as it is."""
-    from quorate.sql.plain.mirror import Mirror
+    from quorate.sql import plain
 
     database = for_copy(open_, must_exist=True)
-    mirror, reported, is_current = Mirror(database, path, replace=replace), set[str](), None
+    mirror, reported, is_current = plain.Mirror(database, path, replace=replace), set[str](), None
     handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while True:

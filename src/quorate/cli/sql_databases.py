@@ -95,12 +95,12 @@ def size_bytes(database: sql.Database) -> int:
 
 def upgrade_database(database: sql.Database) -> None:
     """Give the database of a typed connection format 2, and report what has changed."""
-    from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
+    from quorate.sql import _typed
 
     if not size_bytes(database):
         raise UsageError(f"there is no database {database.name!r}")
-    echo(f"{database.name} has SQL format 2; upgraded tables: {', '.join(upgrade(database)) or 'none'}")
-    if left := untyped_columns(database._catalog()):
+    echo(f"{database.name} has SQL format 2; upgraded tables: {', '.join(_typed.upgrade(database)) or 'none'}")
+    if left := _typed.untyped_columns(database._catalog()):
         echo(
             f"note: {len(left)} columns, such as {left[-1]}, work as before, because their types need the models or "
             "untyped SQL uses them; see docs/sql-schemas.md",
@@ -110,10 +110,10 @@ def upgrade_database(database: sql.Database) -> None:
 
 def copy_csv(open_: Opener, path: Path, table: str, **options: Any) -> None:
     """Import a CSV file into a table, by default one with the name of the file."""
-    from quorate.sql.csv_import import import_csv
+    from quorate.sql import csv_import
 
     table = table or path.stem.lower()
-    count = import_csv(in_dialect(open_, None), path, table, report=echo, **options)
+    count = csv_import.import_csv(in_dialect(open_, None), path, table, report=echo, **options)
     echo(f"copied {count:,} row{'s' * (count != 1)} from {path} into the table {table}")
 
 

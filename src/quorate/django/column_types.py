@@ -8,7 +8,7 @@ from django.apps import apps
 from django.db.backends.utils import strip_quotes
 from django.db.migrations.recorder import MigrationRecorder
 
-from quorate.sql.typed.schema.catalog import Hints
+from quorate.sql import _typed
 
 
 def _varchar(field: Mapping[str, Any]) -> str:
@@ -66,6 +66,6 @@ def _hint(models: tuple[Any, ...], table: str, column: str, *, has_utc: bool) ->
 
 
 @functools.lru_cache(maxsize=4)
-def hints_of(models: tuple[Any, ...] = (), *, has_utc: bool) -> Hints:
+def hints_of(models: tuple[Any, ...] = (), *, has_utc: bool) -> _typed.Hints:
     """Return the hints of some models, or of all. Connections with the same function share compiled statements."""
     return functools.partial(_hint, models, has_utc=has_utc)

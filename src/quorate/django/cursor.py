@@ -12,9 +12,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.models.sql import compiler
 
 from quorate.django.dialect import with_values
-from quorate.sql import _frameworks, dbapi
-from quorate.sql.dbapi.statements import statements_in, words_of
-from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sql import _frameworks, _typed, dbapi
 
 _GENERATORS: Final = frozenset([compiler.__name__, BaseDatabaseSchemaEditor.__module__])
 _CALLER_COUNT_MAX: Final = 24
@@ -103,7 +101,7 @@ class OrmCursor(dbapi.Cursor):
         self.last = query, params
         if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
             query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
-        is_generated, verb = _is_from_orm(), next(words_of(query), "")
+        is_generated, verb = _is_from_orm(), next(_typed.words_of(query), "")
         if (
             params is not None
             and "%" in query
@@ -115,7 +113,7 @@ class OrmCursor(dbapi.Cursor):
             query, names = _with_question_marks(query, has_operators=is_generated or "%s" in query)
             if isinstance(params := _in_order(params, names), list | tuple) and verb != "insert":
                 params = [_as_written(one) if isinstance(one, (float, Decimal)) else one for one in params]
-        return super().execute(Generated(query) if is_generated else query, params or ())
+        return super().execute(_typed.Generated(query) if is_generated else query, params or ())
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> Self:
         """Run a statement for each item."""
@@ -128,8 +126,8 @@ class OrmCursor(dbapi.Cursor):
 
     def callproc(self, name: str, *_: object) -> None:
         """Refuse a stored procedure."""
-        raise unsupported(f"the stored procedure {name}", "write it in Python")
+        raise _typed.unsupported(f"the stored procedure {name}", "write it in Python")
 
 
 def _is_script(query: str) -> bool:
-    return ";" in query and sum(any(words_of(one)) for one in statements_in(query)) > 1
+    return ";" in query and sum(any(_typed.words_of(one)) for one in _typed.statements_in(query)) > 1

@@ -11,9 +11,8 @@ from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorate.sql.typed.syntax import literal
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.forms import form_of
+from quorate.sql import _typed
+from quorate.sqlvalues import form_of, library
 
 _PACKAGE: Final = "django.db.backends.postgresql"
 _NUMBERS: Final = ("int2", "int4", "int8", "numeric", "float8")
@@ -27,7 +26,7 @@ def _quote(value: Any, _connection: object = None) -> str:
     if kind in _NUMBERS and text[-1].isdigit():
         text = float.__repr__(value) if isinstance(value, float) else text
         return f" {text}" if text[0] == "-" else text  # after a minus sign, it would begin a comment
-    return literal(text) if kind == "unknown" else f"CAST({literal(text)} AS {kind})"
+    return _typed.literal(text) if kind == "unknown" else f"CAST({_typed.literal(text)} AS {kind})"
 
 
 def with_values(sql: str, params: Any, _connection: object = None) -> str:
@@ -43,7 +42,7 @@ class _Json(library.TypedValue):
         self.obj = value
 
     def __str__(self) -> str:
-        return literal(self.text)
+        return _typed.literal(self.text)
 
 
 _DRIVER: Final = SimpleNamespace(

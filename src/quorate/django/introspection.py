@@ -7,8 +7,7 @@ from django.db import ProgrammingError
 from django.db.backends.base import introspection as base
 from django.db.backends.utils import strip_quotes
 
-from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
+from quorate.sql import _typed
 
 _Field: Any = namedtuple("_Field", [*base.FieldInfo._fields, "is_autofield", "comment"])  # type: ignore[misc]  # noqa: PYI024
 _Table = namedtuple("_Table", ["name", "type", "comment"])  # noqa: PYI024
@@ -38,18 +37,18 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
 
     data_types_reverse = _FIELDS
 
-    def _catalog(self) -> Catalog:
+    def _catalog(self) -> _typed.Catalog:
         self.connection.ensure_connection()
         with self.connection.wrap_database_errors:
-            catalog: Catalog = self.connection.connection._catalog()
+            catalog: _typed.Catalog = self.connection.connection._catalog()
         return catalog
 
-    def describe(self, name: str) -> TableDefinition | None:
+    def describe(self, name: str) -> _typed.TableDefinition | None:
         """Return a table or view, if it exists."""
         return self._catalog().describe(strip_quotes(name))
 
-    def _table(self, name: str) -> TableDefinition:
-        return self.describe(name) or TableDefinition(name)
+    def _table(self, name: str) -> _typed.TableDefinition:
+        return self.describe(name) or _typed.TableDefinition(name)
 
     def get_field_type(self, data_type: str, description: Any) -> str:
         """Return the name of the field for a column."""
@@ -75,7 +74,7 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
         if table.kind != "virtual":
             return [_field_of(one) for one in table.columns]
         cursor.execute(f"PRAGMA table_info({self.connection.ops.quote_name(table_name)})")
-        return [_field_of(ColumnDefinition(row[1])) for row in cursor.fetchall()]
+        return [_field_of(_typed.ColumnDefinition(row[1])) for row in cursor.fetchall()]
 
     def get_sequences(self, cursor: Any, table_name: str, table_fields: Any = ()) -> list[dict[str, str]]:
         """Return the identities."""
@@ -108,7 +107,7 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
         }
 
 
-def _field_of(column: ColumnDefinition) -> Any:
+def _field_of(column: _typed.ColumnDefinition) -> Any:
     kind, (first, second, *_) = column.type.name, (*column.type.modifiers, None, None)
     length = first if kind in {"text", "bpchar"} else None
     return _Field(  # type: ignore[call-arg]  # mypy does not see the fields of Django
@@ -126,7 +125,7 @@ def _field_of(column: ColumnDefinition) -> Any:
     )
 
 
-def _index_of(index: IndexDefinition) -> dict[str, Any]:
+def _index_of(index: _typed.IndexDefinition) -> dict[str, Any]:
     columns = [*(part.column or None for part in index.parts), *index.include]
     is_basic = index.method == "btree" and not index.name.endswith("_btree") and not index.options
     return {

@@ -23,7 +23,6 @@ from quorate.django.locations import locate_service
 from quorate.django.stored_files import StoredFile
 from quorate.kernel import parse_span
 from quorate.services import objects
-from quorate.services.objects import downloads
 from quorate.sql import shared_client
 
 _Name: TypeAlias = str | os.PathLike[str]
@@ -56,7 +55,7 @@ class QuorateStorage(Storage):
         self._location = location
         self._base_url = base_url
         self._allow_overwrite = allow_overwrite
-        self._root = downloads.PRIVATE_FOLDER if private else ""
+        self._root = objects.downloads.PRIVATE_FOLDER if private else ""
         self._expires_s = parse_span(expires, "expires")
 
     # For a storage that an earlier release has pickled.
@@ -119,7 +118,9 @@ class QuorateStorage(Storage):
         prefix, cursor, folders, files = self._folder(os.fspath(path).lstrip("/")), None, list[str](), list[str]()
         while True:
             page = self.bucket.page(prefix, delimiter="/", cursor=cursor)
-            folders += [folder[len(prefix) : -1] for folder in page.folders if folder != downloads.RESERVED_FOLDER]
+            folders += [
+                folder[len(prefix) : -1] for folder in page.folders if folder != objects.downloads.RESERVED_FOLDER
+            ]
             files += [info.name[len(prefix) :] for info in page.objects]
             if (cursor := page.cursor) is None:
                 return folders, files
@@ -154,22 +155,22 @@ class QuorateStorage(Storage):
             parse_span(self._expires_s if expires is None else expires, "expires"),
         )
         key = _signing_key(location.url, location.name, time.monotonic() // _KEY_S)
-        return f"{url}?{downloads.signed_query(key, self._root + plain, math.ceil(time.time() + span_s))}"
+        return f"{url}?{objects.downloads.signed_query(key, self._root + plain, math.ceil(time.time() + span_s))}"
 
 
 @functools.lru_cache(maxsize=64)
 def _signing_key(url: str, bucket_name: str, _period: float) -> bytes:
     bucket = shared_client(url).objects(bucket_name)
-    if bucket.info(downloads.SIGNING_KEY) is None:
+    if bucket.info(objects.downloads.SIGNING_KEY) is None:
         with contextlib.suppress(FileExistsError):
-            bucket.put(downloads.SIGNING_KEY, secrets.token_bytes(32), overwrite=False)
-    return bucket.get(downloads.SIGNING_KEY)
+            bucket.put(objects.downloads.SIGNING_KEY, secrets.token_bytes(32), overwrite=False)
+    return bucket.get(objects.downloads.SIGNING_KEY)
 
 
 def _plain(name: _Name) -> str:
     """Return the shortest path that is equal to a name; "" for the root."""
     plain = posixpath.normpath(name)
-    if f"{plain}/".startswith(("/", "../", downloads.RESERVED_FOLDER)):
+    if f"{plain}/".startswith(("/", "../", objects.downloads.RESERVED_FOLDER)):
         raise SuspiciousFileOperation(f"the path {os.fspath(name)!r} is outside of the storage")
     return "" if plain == "." else plain
 

@@ -23,8 +23,7 @@ from django.db.migrations.loader import MigrationLoader
 import quorate.sql
 from quorate.api import open_sync
 from quorate.django.locations import _is_testing
-from quorate.sql.dbapi.statements import statements_in, words_of
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql import _typed
 
 _VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
 _VENDOR_HINT: Final = (
@@ -92,7 +91,7 @@ class _Trial:
         with self._reporting(place, "W002"):
             match node:
                 case ast.Call(ast.Attribute(attr="callproc")):
-                    raise unsupported("a stored procedure")
+                    raise _typed.unsupported("a stored procedure")
                 case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
                     self._run(re.sub(r"%%|%(?:\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "NULL", text))
                 case ast.Attribute(owner, "vendor") if re.search(r"conn|\bdb$", ast.unparse(owner)):
@@ -110,9 +109,9 @@ class _Trial:
             pass
 
     def _run(self, script: str, *further_findings: str) -> None:
-        for text in statements_in(script):
+        for text in _typed.statements_in(script):
             try:
-                if _VERBS.fullmatch(next(words_of(text), "")):
+                if _VERBS.fullmatch(next(_typed.words_of(text), "")):
                     self._scratch.execute(text).close()
             except sqlite3.Error as error:
                 if getattr(error, "sqlstate", "") in (*_FINDINGS, *further_findings):
@@ -120,9 +119,9 @@ class _Trial:
 
     def _check_field(self, field: Any) -> None:
         if hasattr(field, "geom_type"):
-            raise unsupported("PostGIS")
+            raise _typed.unsupported("PostGIS")
         if not field.is_relation:
-            Reader(field.db_type(self._connection) or "text").type()
+            _typed.Reader(field.db_type(self._connection) or "text").type()
 
     def _create(self, model: Any) -> None:
         count, texts = len(self._found), []

@@ -12,7 +12,7 @@ from django.db import transaction
 from django.http import Http404, HttpResponse, HttpResponseNotAllowed, StreamingHttpResponse
 
 from quorate.django.storage import QuorateStorage
-from quorate.services.objects import CHUNK_BYTES, downloads
+from quorate.services import objects
 
 
 @transaction.non_atomic_requests  # type: ignore[untyped-decorator]
@@ -24,20 +24,23 @@ def serve(request: Any, path: str, storages: Sequence[QuorateStorage]) -> Any:
         file = _find(path, request.META.get("QUERY_STRING", ""), storages)
     except FileNotFoundError:
         raise Http404("there is no such file") from None
-    status, headers, start, end = downloads.download_of(file.info, request.method, request.headers)
+    status, headers, start, end = objects.downloads.download_of(file.info, request.method, request.headers)
     if start == end:
         return HttpResponse(status=status, headers=headers)
     if status == 206:  # GZipMiddleware would compress the range, which then no longer matches its offsets
         headers["Content-Encoding"] = "identity"
-    pieces = (file.read_range(offset, min(offset + CHUNK_BYTES, end)) for offset in range(start, end, CHUNK_BYTES))
+    pieces = (
+        file.read_range(offset, min(offset + objects.CHUNK_BYTES, end))
+        for offset in range(start, end, objects.CHUNK_BYTES)
+    )
     # Django reads an iterator of the other kind into memory before it sends anything.
     body = _awaited(pieces) if isinstance(request, ASGIRequest) else pieces
     return StreamingHttpResponse(body, status=status, headers=headers)
 
 
 def _find(path: str, query: str, storages: Sequence[QuorateStorage]) -> Any:
-    name = downloads.object_name(path, query)
-    is_private = name.startswith(downloads.PRIVATE_FOLDER)
+    name = objects.downloads.object_name(path, query)
+    is_private = name.startswith(objects.downloads.PRIVATE_FOLDER)
     buckets = [storage.bucket for storage in storages if is_private or not storage._root]
     if is_private and not (buckets := [bucket for bucket in buckets if _is_signed(bucket, name, query)]):
         raise PermissionDenied("the URL has expired, or its signature is wrong")
@@ -49,7 +52,7 @@ def _find(path: str, query: str, storages: Sequence[QuorateStorage]) -> Any:
 
 def _is_signed(bucket: Any, name: str, query: str) -> bool:
     try:
-        return downloads.is_signed(bucket.get(downloads.SIGNING_KEY), name, query, time.time())
+        return objects.downloads.is_signed(bucket.get(objects.downloads.SIGNING_KEY), name, query, time.time())
     except FileNotFoundError:
         return False
 

@@ -102,8 +102,8 @@ class Node:
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         # Called when watchers may have missed changes.
         self.on_missed: dict[Callable[[], None], None] = {}
-        # Called every 200 ms.
         self.on_info: list[Callable[[NodeInfo], None]] = []
+        # Called every 200 ms.
         self.on_look: list[Callable[[], None]] = [self.timings.pace.look]
         # Completed with the cause when the node cannot continue.
         self.failed: asyncio.Future[QuorateError] = asyncio.get_running_loop().create_future()
@@ -142,7 +142,6 @@ class Node:
             self.actions[b"FINALIZE"] = self.formats.finalize
         self._administration.back_up = lambda args: self._exports.run(args)  # noqa: PLW0108  (created on first use)
         self.backup_relay = BackupRelay(env, self.links, self._administration.back_up)
-        self.on_look.append(lambda: self._exports.keep_recent() if self.config.backups.repository else None)
 
     @property
     def context(self) -> PartContext:
@@ -223,6 +222,7 @@ class Node:
             self.on_look.append(founding.look)
         await founding.start(self.listening_span, self.why_not_new)
         self.on_look += healer.start()
+        self.on_look.append(lambda: self._exports.keep_recent() if self.config.backups.repository else None)
         if founding.refusal is not None:
             early = self._early = EarlyRequests(self.context, self._lanes, lambda: founding.refusal)
             lanes, self._lanes = self._lanes, early.lanes

@@ -10,9 +10,8 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
-    from quorate.services import attempts, backlog, objects, wide_rows, workflows
+    from quorate.services import backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
-    from quorate.services.batches import PayloadBatch
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
     from quorate.services.client import Client
@@ -40,7 +39,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer
     from quorate.services.streams.events import Event, StoredEvent
-    from quorate.services.streams.stream import EventBatch, GroupCounts, Stream
+    from quorate.services.streams.stream import GroupCounts, Stream
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import (
         AnyWorkflow,
@@ -48,7 +47,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         Paused,
         Run,
         Startable,
-        Step,
         StepCancelled,
         Undo,
         Workflow,
@@ -78,7 +76,6 @@ __all__ = [
     "CustomerTransaction",
     "Drop",
     "Event",
-    "EventBatch",
     "Failed",
     "FailedJob",
     "FencedObject",
@@ -96,7 +93,6 @@ __all__ = [
     "KeyReused",
     "Limit",
     "Paused",
-    "PayloadBatch",
     "Plan",
     "Queue",
     "Registration",
@@ -107,7 +103,6 @@ __all__ = [
     "Service",
     "Span",
     "Startable",
-    "Step",
     "StepCancelled",
     "StoredEvent",
     "Stream",
@@ -115,7 +110,6 @@ __all__ = [
     "Worker",
     "Workflow",
     "WorkflowWorker",
-    "attempts",
     "backlog",
     "check_handler",
     "check_label",

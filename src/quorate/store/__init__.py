@@ -71,7 +71,7 @@ from quorate.store.slots import SLOT_COUNT, place_of, slot_of
 from quorate.store.state import eviction_settings as maxmemory
 from quorate.store.state import log_time, page_audit
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
-from quorate.store.state.ordered_keys import Cursors, all_rows, keys_in_order, prefix_end
+from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
 from quorate.store.state.space import Change
 from quorate.store.state.values import is_lasting
 
@@ -128,7 +128,6 @@ __all__ = [
     "Watch",
     "access",
     "all_keys",
-    "all_rows",
     "all_tenures",
     "decisions",
     "find",

@@ -12,8 +12,8 @@ import pytest
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.syntax import literal
-from quorate.sqlcore.values import library, search_words
-from quorate.sqlcore.values.stop_words import STOP_WORDS
+from quorate.sqlvalues import library, search_words
+from quorate.sqlvalues.stop_words import STOP_WORDS
 from tests.contract.postgresql.documents import ELEMENTS, Inputs
 from tests.searches import sized
 

@@ -11,11 +11,11 @@ import pytest
 
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.syntax import Generated
-from quorate.sqlcore.values import letters, library
-from quorate.sqlcore.values.dictionary import compare_texts, text_key
-from quorate.sqlcore.values.forms import FORMS
-from quorate.sqlcore.values.signatures import IMPLEMENTATIONS, SIGNATURES
-from quorate.sqlcore.values.types import SqlType
+from quorate.sqlvalues import letters, library
+from quorate.sqlvalues.dictionary import compare_texts, text_key
+from quorate.sqlvalues.forms import FORMS
+from quorate.sqlvalues.signatures import IMPLEMENTATIONS, SIGNATURES
+from quorate.sqlvalues.types import SqlType
 from tests.contract.postgresql.samples import LETTERS, ROLES, SAMPLES, joined
 from tests.searches import search, sized
 

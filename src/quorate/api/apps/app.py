@@ -15,7 +15,8 @@ from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.queues import SyncJob
 from quorate.client import CLOSE_GRACE_S
 from quorate.kernel.errors import UsageError
-from quorate.services import Actor, AnyWorkflow, Client, Plan, Span, Step, Workflow, to_seconds
+from quorate.services import Actor, AnyWorkflow, Client, Plan, Span, Workflow, to_seconds
+from quorate.services import workflows as _workflows
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -92,11 +93,11 @@ class App:
                 raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
             self._declare("workflow", workflow.name, functools.partial(start, workflow))
 
-    def steps(self, *steps: Step[..., Any], concurrency: int = 1, lease: Span = 15) -> None:
+    def steps(self, *steps: _workflows.Step[..., Any], concurrency: int = 1, lease: Span = 15) -> None:
         """Declare all steps that name some `workers`. A process runs `concurrency` of them for each such name."""
-        by_workers: dict[str, list[Step[..., Any]]] = {}
+        by_workers: dict[str, list[_workflows.Step[..., Any]]] = {}
         for step in steps:
-            if not isinstance(step, Step) or step.workers is None:
+            if not isinstance(step, _workflows.Step) or step.workers is None:
                 raise UsageError(f'expected a function with a decorator like @step(workers="gpu"), got {step!r}')
             by_workers.setdefault(step.workers, []).append(step)
         for name, own in by_workers.items():

@@ -31,10 +31,12 @@ from quorate.services import (
     Client,
     Span,
     Startable,
-    Step,
     Workflow,
     WorkflowWorker,
     stop_on_sigterm,
+)
+from quorate.services import (
+    workflows as _workflows,
 )
 
 P = ParamSpec("P")
@@ -151,7 +153,7 @@ class SyncDatabase(SyncStateServices):
         return SyncRun(self._loop, self._inner.workflow_run(workflow, run_id))
 
     def workflow_worker(
-        self, *workflows: AnyWorkflow | Step[..., Any], concurrency: int = 100, lease: Span = 15
+        self, *workflows: AnyWorkflow | _workflows.Step[..., Any], concurrency: int = 100, lease: Span = 15
     ) -> SyncWorkflowWorker:
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
 

@@ -10,7 +10,7 @@ from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
-from quorate.services import Consumer, Job, PayloadBatch, Queue, Span, Worker, attempts, run_function, stop_on_sigterm
+from quorate.services import Consumer, Job, Queue, Span, Worker, attempts, batches, run_function, stop_on_sigterm
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -116,7 +116,7 @@ class SyncQueue(Twin[Queue]):
     """See `Queue`."""
 
     put = blocking(Queue.put)
-    put_many = reading_first(blocking(Queue.put_many), "payloads", PayloadBatch.of)
+    put_many = reading_first(blocking(Queue.put_many), "payloads", batches.PayloadBatch.of)
     put_in = in_transaction(Queue.put_in)
     cancel = blocking(Queue.cancel)
     cancel_in = in_transaction(Queue.cancel_in)

@@ -6,7 +6,7 @@ from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, reading_
 from quorate.api.blocking.queues import in_transaction, threaded
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
-from quorate.services import Event, EventBatch, StoredEvent, Stream
+from quorate.services import Event, StoredEvent, Stream, streams
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ class SyncStream(Twin[Stream]):
 
     declare = blocking(Stream.declare)
     append = blocking(Stream.append)
-    append_many = reading_first(blocking(Stream.append_many), "payloads", EventBatch.of)
+    append_many = reading_first(blocking(Stream.append_many), "payloads", streams.stream.EventBatch.of)
     append_in = in_transaction(Stream.append_in)
     read = iterated(Stream.read)
     counts = blocking(Stream.counts)

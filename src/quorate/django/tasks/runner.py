@@ -21,7 +21,8 @@ from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, p
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Fenced, QuorateError, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, Job, Step, attempts, is_final, objects, run_function
+from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, is_final, objects, run_function
+from quorate.services import workflows as _workflows
 
 T = TypeVar("T")
 
@@ -44,9 +45,13 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
         _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
     declare_schedules(app, backend, names)
     found, lease = list(map(_find_workflow, backend.options["WORKFLOWS"])), backend.options["LEASE"]
-    app.steps(*(one for one in found if isinstance(one, Step)), concurrency=backend.options["CONCURRENCY"], lease=lease)
+    app.steps(
+        *(one for one in found if isinstance(one, _workflows.Step)),
+        concurrency=backend.options["CONCURRENCY"],
+        lease=lease,
+    )
     if not queue_names or "default" in names:
-        app.workflows(*(one for one in found if not isinstance(one, Step)), lease=lease)
+        app.workflows(*(one for one in found if not isinstance(one, _workflows.Step)), lease=lease)
     return app
 
 

@@ -24,7 +24,7 @@ from quorate.server.part import Part, PartContext
 from quorate.server.raft_part import Replica
 from quorate.server.ranges.part import RangesPart
 from quorate.server.ranges.replica import RangeReplica
-from quorate.store import all_rows
+from quorate.store import replica_rows
 
 log = logging.getLogger("quorate.healing")
 
@@ -98,7 +98,9 @@ def _subject_of(part: Part | None, range_id: int) -> _Subject | None:
         def applied_index() -> int:
             return 0 if group.is_paused or group.applying.unfinished else state.applied_index
 
-        return _Subject(f"group {part.group_id}", part.machine, group.applying, applied_index, partial(all_rows, state))
+        return _Subject(
+            f"group {part.group_id}", part.machine, group.applying, applied_index, partial(replica_rows.all_rows, state)
+        )
     return None
 
 

@@ -11,9 +11,7 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.collations import collations
-from quorate.sqlcore.values.enums import supply_collation
+from quorate.sqlvalues import collations, library, supply_collation
 
 _LINEAR: Final = re.compile(
     r"pg_(?:cast|int[248]|float4|abs|(?:integer|float|real|interval|timestamp|date|time|make|tsvector)_\w+|extract"
@@ -45,6 +43,6 @@ def install(engine: apsw.Connection, spend: Callable[[float], bool]) -> None:
             engine.create_scalar_function(
                 name, partial(compute, function), deterministic=True, flags=apsw.SQLITE_INNOCUOUS
             )
-    for name, collation in collations().items():
+    for name, collation in collations.collations().items():
         engine.create_collation(name, partial(compare, collation))
     engine.collation_needed(supply_collation)

@@ -9,7 +9,7 @@ from sqlalchemy import types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql.base import PGCompiler, PGDialect, PGExecutionContext, PGIdentifierPreparer
 
-from quorate.sqlcore.values.array_text import mapped
+from quorate.sqlvalues import array_text
 
 
 class StatementCompiler(PGCompiler):
@@ -56,7 +56,7 @@ class ResultContext(PGExecutionContext):
         loads = self.dialect._json_deserializer or json.loads
 
         def decoded(text: Any) -> Any:
-            (value,) = mapped(loads, [text])
+            (value,) = array_text.mapped(loads, [text])
             return convert(value) if convert else value
 
         return decoded

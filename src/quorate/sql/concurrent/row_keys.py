@@ -176,7 +176,7 @@ def _comparable(value: Any, collation: str) -> str:
     if type(value) is float and value.is_integer():
         value = int(value)
     elif type(value) is str and collation.startswith("pg_"):
-        from quorate.sqlcore.values import library
+        from quorate.sqlvalues import library
 
         value = library.equality_key(collation, value)
     elif type(value) is str and collation != "binary":

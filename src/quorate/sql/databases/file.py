@@ -97,7 +97,7 @@ class DatabaseFile(Plain):
     def install_library(self) -> None:
         """Give the engine the functions and collations of format 2, unless it has them."""
         if not self.has_library:
-            from quorate.sqlcore.values import library
+            from quorate.sqlvalues import library
 
             library.install(self.engine)
             if self.on_library is not None:

@@ -134,12 +134,9 @@ class Cursor(sqlite3.Cursor):
         try:
             if self._next_row is not None:
                 self._abandon()
-            self._rowcount = -1
-            self._seen = self._confirm = None
+            self._rowcount, self._seen, self._confirm = -1, None, None
             if connection._typed is not None:
-                self._statement = connection._statements.get("") or connection._statement("")
-                connection._watch.start(sql)
-                return self._show(connection._typed.execute(sql, parameters))
+                return self._execute_typed(connection, sql, parameters)
             statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
             connection._watch.start(sql)
             if len(sql) > LONG_TEXT:
@@ -194,6 +191,11 @@ class Cursor(sqlite3.Cursor):
             connection._lock.release()
             connection._watch.stop()
         return Cursor.execute(self, sql, given)
+
+    def _execute_typed(self, connection: Connection, sql: str, parameters: Any) -> Self:
+        self._statement = connection._statements.get("") or connection._statement("")
+        connection._watch.start(sql)
+        return self._show(connection._typed.execute(sql, parameters))
 
     def _show(self, outcome: Outcome) -> Self:
         connection, (rows, columns, self._rowcount) = self.connection, outcome

@@ -11,7 +11,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, li
 from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, quoted
-from quorate.sqlcore.values.types import DYNAMIC, SqlType
+from quorate.sqlvalues import DYNAMIC, SqlType
 
 
 def our_catalog(run: Run, other: Blueprint) -> Catalog:

@@ -9,9 +9,7 @@ from quorate.sql.errors import DatabaseError
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.model import ColumnDefinition, listed
 from quorate.sqlcore import quoted
-from quorate.sqlcore.values.casts import converter
-from quorate.sqlcore.values.forms import FORMS, Converter
-from quorate.sqlcore.values.types import DYNAMIC
+from quorate.sqlvalues import DYNAMIC, FORMS, Converter, converter
 
 _CHUNK_BYTES: Final = 1 << 18
 _NULL: Final = "\\N"

@@ -11,7 +11,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinitio
 from quorate.sql.typed.schema.named import EXTENSIONS
 from quorate.sql.typed.sequences import Run, SequenceRow
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore.values.types import DYNAMIC, TEXT, SqlType
+from quorate.sqlvalues import DYNAMIC, TEXT, SqlType
 
 # `relations` are those of the application in all schemas, and `tables` are those that are copied.
 _START: Final = """WITH RECURSIVE here AS (SELECT oid FROM pg_namespace WHERE nspname = current_schema()),

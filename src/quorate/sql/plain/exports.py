@@ -13,7 +13,7 @@ from quorate.sql.plain.schema import EXACT, PlainObject, as_number, catalog_of, 
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.sequences import set_last_id
 from quorate.sqlcore import TERMS_PREFIX, TYPED_MARK, quoted
-from quorate.sqlcore.values import library
+from quorate.sqlvalues import library
 
 _DEFINITIONS: Final = """SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, sql FROM sqlite_schema
 WHERE name NOT GLOB 'sqlite_*' ORDER BY rowid"""

@@ -10,8 +10,7 @@ import math
 from collections import Counter
 from typing import Final, NamedTuple
 
-from quorate.client import Held, Lock, Transaction, fork_count
-from quorate.client.lock_cycles import set_enclosing_blocks
+from quorate.client import Held, Lock, Transaction, fork_count, set_enclosing_blocks
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, LockCycle
 from quorate.sql.concurrent.limits import StatementClock

@@ -11,9 +11,19 @@ from quorate.sql.typed.overloads import choose
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.signatures import SIGNATURES, Signature
-from quorate.sqlcore.values.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, SqlType, sql_error
+from quorate.sqlvalues import (
+    BOOL,
+    DYNAMIC,
+    FLOAT8,
+    INT4,
+    INT8,
+    SIGNATURES,
+    TEXT,
+    Signature,
+    SqlType,
+    library,
+    sql_error,
+)
 
 _RANKINGS: Final = {
     "row_number": INT8,

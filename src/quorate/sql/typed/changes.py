@@ -11,7 +11,7 @@ from quorate.sql.typed.scopes import Scope, Source
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
-from quorate.sqlcore.values.types import DYNAMIC, sql_error
+from quorate.sqlvalues import DYNAMIC, sql_error
 
 _DEFAULT: Final = nodes.Operation("default", [])
 

@@ -11,7 +11,7 @@ from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, Relations, TypedColumn
 from quorate.sql.typed.scopes import MARK, Scope, Source, Unit
 from quorate.sql.typed.terms import compile_term
-from quorate.sqlcore.values.types import TEXT, UNKNOWN, SqlType
+from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
 
 
 class Compiled(NamedTuple):

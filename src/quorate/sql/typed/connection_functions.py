@@ -25,8 +25,7 @@ from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import library, sql_error
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 

@@ -34,7 +34,7 @@ from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.sequences import define_sequence
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import SchemaEntry
-from quorate.sqlcore.values.types import SqlType, sql_error
+from quorate.sqlvalues import SqlType, sql_error
 
 T = TypeVar("T")
 

@@ -6,9 +6,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.signatures import SIGNATURES, Signature
-from quorate.sqlcore.values.types import TEXT, SqlType
+from quorate.sqlvalues import SIGNATURES, TEXT, Signature, SqlType, library
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""

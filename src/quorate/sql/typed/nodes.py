@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import TypeAlias
 
-from quorate.sqlcore.values.types import SqlType
+from quorate.sqlvalues import SqlType
 
 
 @dataclass(slots=True)

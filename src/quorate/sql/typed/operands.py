@@ -10,9 +10,7 @@ from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.signatures import Signature
-from quorate.sqlcore.values.types import DYNAMIC, FLOAT8, TEXT, UNKNOWN, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, FLOAT8, TEXT, UNKNOWN, Signature, SqlType, library, sql_error
 
 Context: TypeAlias = Literal["implicit", "assignment", "explicit"]
 INTEGERS: Final = ("int2", "int4", "int8")

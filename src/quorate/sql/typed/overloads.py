@@ -4,8 +4,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from quorate.sql.typed.operands import common_name, is_convertible
-from quorate.sqlcore.values.signatures import SIGNATURES, Signature
-from quorate.sqlcore.values.types import DYNAMIC, TEXT, UNKNOWN
+from quorate.sqlvalues import DYNAMIC, SIGNATURES, TEXT, UNKNOWN, Signature
 
 _OPEN: Final = (UNKNOWN.name, DYNAMIC.name)
 _PREFERRED: Final = ("float8", "text", "timestamptz", "interval")

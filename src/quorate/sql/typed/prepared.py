@@ -16,8 +16,7 @@ from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Generated, unsupported
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.types import DYNAMIC, SqlType
+from quorate.sqlvalues import DYNAMIC, SqlType, library
 
 _PARSED_LENGTH_MAX: Final = 8_000
 _KEPT_LENGTH_MAX: Final = 4 << 20

@@ -10,7 +10,7 @@ from quorate.sql.typed.sources import compile_origin, with_names
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sqlcore import folded
-from quorate.sqlcore.values.types import INT8, sql_error
+from quorate.sqlvalues import INT8, sql_error
 
 _PART_COUNT_MAX = 400
 

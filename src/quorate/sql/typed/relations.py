@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
-from quorate.sqlcore.values.types import SqlType
+from quorate.sqlvalues import SqlType
 
 
 class StoredForm(NamedTuple):

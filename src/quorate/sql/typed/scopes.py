@@ -16,9 +16,7 @@ from quorate.sql.typed.operands import Value, column_value
 from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.forms import same
-from quorate.sqlcore.values.types import DYNAMIC, INT8, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, INT8, SqlType, library, same, sql_error
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""

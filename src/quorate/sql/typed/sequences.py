@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 TABLE: Final = "quorate_sequences"
 Run: TypeAlias = Callable[..., list[Any]]

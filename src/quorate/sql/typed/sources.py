@@ -8,7 +8,7 @@ from quorate.sql.typed.scopes import Rows, Scope, Source
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values.types import INT8, sql_error
+from quorate.sqlvalues import INT8, sql_error
 
 
 def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:

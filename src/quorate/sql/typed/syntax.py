@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 
 from quorate.sqlcore import folded
-from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 T = TypeVar("T")
 

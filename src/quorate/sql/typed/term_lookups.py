@@ -7,8 +7,7 @@ from quorate.sql.typed.relations import TermIndex
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
-from quorate.sqlcore.values.signatures import SIGNATURES
-from quorate.sqlcore.values.statements import like_bound
+from quorate.sqlvalues import SIGNATURES, statements
 
 # The operators that each kind serves when the indexed value is on their left, each with the one for the other order.
 _OPERATORS: Final = {
@@ -32,7 +31,7 @@ def with_term_index(condition: Value, scope: Scope) -> str:
 
 
 def _has_prefix(pattern: str) -> bool:
-    return bool(like_bound(pattern))
+    return bool(statements.like_bound(pattern))
 
 
 def _with_prefix_range(condition: Value, scope: Scope) -> str:

@@ -7,8 +7,7 @@ from typing import Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore.values.signatures import SIGNATURES
-from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, SIGNATURES, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")

@@ -12,9 +12,7 @@ from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.enums import enum_collation
-from quorate.sqlcore.values.types import BOOL, DYNAMIC, TEXT, UNKNOWN, SqlType, sql_error
+from quorate.sqlvalues import BOOL, DYNAMIC, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
 _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)

@@ -11,7 +11,7 @@ from xxhash import xxh3_64_intdigest
 from quorate.store.limits import LOOKED_UP
 from quorate.store.random_stream import Stream
 from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, NeedsLogError, Space
-from quorate.store.state.values import decode_entry, due_of, encode_entry
+from quorate.store.state.values import due_of
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
@@ -293,13 +293,3 @@ class Cursors:
 def fingerprint(key: bytes) -> int:
     """Return a 48-bit checksum, never 0, that fits the integers of every client."""
     return (xxh3_64_intdigest(key) >> 16) | 1
-
-
-def all_rows(store: "KeyValueStore", start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and pages from a stored key on, encoded in the same way on all replicas. Nothing is cached."""
-    for space in store.all_spaces:
-        if space.prefix >= start[:1]:
-            for key, expires_ms in walk_all(space, start[1:] if start.startswith(space.prefix) else b"", None):
-                if expires_ms != DELETED:
-                    entry = space.table.get(key) or decode_entry(store.base.get(space.prefix + key) or b"")
-                    yield space.prefix + key, encode_entry(entry)

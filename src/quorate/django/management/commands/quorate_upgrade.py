@@ -11,7 +11,7 @@ from quorate.django.base import DatabaseWrapper
 from quorate.django.column_types import hints_of
 from quorate.django.db import deferred_keys
 from quorate.django.migration_lock import migrating
-from quorate.sql.typed.schema.upgrade import upgrade
+from quorate.sql import _typed
 
 
 class Command(BaseCommand):
@@ -53,9 +53,9 @@ def _upgrade(connection: DatabaseWrapper) -> list[str]:
         parts = [(model, part) for model, table in tables.items() for part in _without_old_parts(editor, model, table)]
         editor.execute(f"DROP TABLE IF EXISTS {deferred_keys.TABLE}")
         connection.connection._type_hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
-        changed = upgrade(connection.connection)
+        changed = _typed.upgrade(connection.connection)
         changed += [table.name for model, table in tables.items() if _renew_expressions(editor, model, table)]
-        changed += upgrade(connection.connection)  # the columns that the old expressions have held back
+        changed += _typed.upgrade(connection.connection)  # the columns that the old expressions have held back
         for table in tables.values():
             for column in table.columns:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):

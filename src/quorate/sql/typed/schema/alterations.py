@@ -25,7 +25,7 @@ from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import drop_users, refuse_dependent, rename_in_sources, users_of
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 FILLED_ROW_COUNT_MAX: Final = 1_000
 """In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""

@@ -24,7 +24,7 @@ from quorate.sql.typed.schema.model import (
 from quorate.sql.typed.schema.stored import read_index, read_table, read_view
 from quorate.sql.typed.schema.texts import INTERNAL, note_after, with_renamed_columns
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
-from quorate.sqlcore.values import library
+from quorate.sqlvalues import library
 
 Hints: TypeAlias = Callable[[str, str], str | None]
 """Returns the type that the model of an ORM has for a column of a table."""

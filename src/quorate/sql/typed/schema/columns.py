@@ -10,10 +10,7 @@ from quorate.sql.typed.relations import Relation, StoredForm, TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.enums import enum_collation
-from quorate.sqlcore.values.signatures import SIGNATURES
-from quorate.sqlcore.values.types import DYNAMIC, SqlType
+from quorate.sqlvalues import DYNAMIC, SIGNATURES, SqlType, enum_collation, library
 
 FITS: Final = "quorate_fits "
 """Before the name of a type: that of the check which keeps other values out of a column."""

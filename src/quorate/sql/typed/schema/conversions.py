@@ -28,7 +28,7 @@ from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import recompile_users, users_of
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlcore.values.types import DYNAMIC
+from quorate.sqlvalues import DYNAMIC
 
 
 def _is_wider(old: ColumnDefinition, new: ColumnDefinition) -> bool:

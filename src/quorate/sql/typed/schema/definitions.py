@@ -15,7 +15,7 @@ from quorate.sql.typed.schema.texts import with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 _NAMED: Final = ("type", "collation", "extension")
 

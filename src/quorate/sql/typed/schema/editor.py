@@ -17,7 +17,7 @@ from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sqlcore import DEFERS, TYPED_MARK, SchemaEntry, Tokens, folded, messages, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import FITS
 from quorate.sql.typed.schema.index_texts import NULLS_PREFIX, WRONG_BOUNDS
 from quorate.sqlcore import with_code
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 E = TypeVar("E", bound=BaseException)
 

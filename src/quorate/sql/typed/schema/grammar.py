@@ -8,7 +8,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlcore.values.types import DYNAMIC, sql_error
+from quorate.sqlvalues import DYNAMIC, sql_error
 
 _CONSTRAINTS: Final = ("constraint", "primary", "unique", "check", "foreign")
 _AFTER_TYPE: Final = (*_CONSTRAINTS, "references", "not", "null", "default", "collate", "generated", "as", ",", ")", "")

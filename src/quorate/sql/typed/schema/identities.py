@@ -13,7 +13,7 @@ from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 # The options that ids of rows can follow.
 _PLAIN: Final = re.compile(

@@ -18,8 +18,7 @@ from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
 from quorate.sql.typed.schema.texts import mentioned, noted
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, folded, quoted
-from quorate.sqlcore.values import library
-from quorate.sqlcore.values.types import BOOL, DYNAMIC, UNKNOWN, sql_error
+from quorate.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 
 NULLS_PREFIX: Final = "quorate_nulls_"
 HELPER: Final = re.compile(r"quorate_(?:nulls|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)

@@ -13,7 +13,7 @@ from quorate.sql.typed.schema.resolution import column_in, require_immutable
 from quorate.sql.typed.schema.texts import chosen_name, with_note
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import SchemaEntry, folded, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 
 def create_index(editor: Editor, parser: DefinitionParser, *, is_unique: bool = False) -> None:

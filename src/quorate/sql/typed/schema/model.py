@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import msgspec
 
 from quorate.sqlcore import folded, quoted
-from quorate.sqlcore.values.types import DYNAMIC, SqlType
+from quorate.sqlvalues import DYNAMIC, SqlType
 
 
 def listed(names: Iterable[str]) -> str:

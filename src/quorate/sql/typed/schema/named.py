@@ -15,7 +15,7 @@ from quorate.sql.typed.schema.texts import INTERNAL, noted
 from quorate.sql.typed.schema.views import refuse_dependent
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 EXTENSIONS: Final = ("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp")
 """What exists of these is always there, so creating one changes no statement."""

@@ -15,7 +15,7 @@ from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import known_collation
 from quorate.sqlcore import Tokens, folded, messages, quoted
-from quorate.sqlcore.values.types import DYNAMIC, TEXT, sql_error
+from quorate.sqlvalues import DYNAMIC, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(

@@ -18,7 +18,7 @@ from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlcore.values.types import sql_error
+from quorate.sqlvalues import sql_error
 
 _OLD: Final = "quorate_old_rows"
 

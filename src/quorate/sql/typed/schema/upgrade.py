@@ -18,7 +18,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import TYPED_MARK, Schema, folded, messages, quoted, without_literals
-from quorate.sqlcore.values.types import DYNAMIC, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 _NOW: Final = re.compile(
     r"\(*(?:current_(?:timestamp|date|time)|strftime\('%Y-%m-%d %H:%M:%f', 'now'\))\)*", re.IGNORECASE

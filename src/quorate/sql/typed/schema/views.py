@@ -21,8 +21,7 @@ from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import Generated, unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
-from quorate.sqlcore.values.enums import labels_of
-from quorate.sqlcore.values.types import TEXT, UNKNOWN, sql_error
+from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
 _ATTEMPT_COUNT_MAX: Final = 64
 

@@ -1,0 +1,33 @@
+"""The types, functions and collations of PostgreSQL, as clients and nodes both compute them.
+
+Indexes store their results, so each function that is not volatile is a part of SQL format 2. Its result must not depend
+on the version of Python, of Unicode or of a library.
+"""
+
+from quorate.sqlvalues.casts import converter
+from quorate.sqlvalues.enums import enum_collation, labels_of, supply_collation
+from quorate.sqlvalues.forms import FORMS, Converter, form_of, same
+from quorate.sqlvalues.signatures import SIGNATURES, Signature
+from quorate.sqlvalues.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, UNKNOWN, SqlType, sql_error
+
+__all__ = [
+    "BOOL",
+    "DYNAMIC",
+    "FLOAT8",
+    "FORMS",
+    "INT4",
+    "INT8",
+    "SIGNATURES",
+    "TEXT",
+    "UNKNOWN",
+    "Converter",
+    "Signature",
+    "SqlType",
+    "converter",
+    "enum_collation",
+    "form_of",
+    "labels_of",
+    "same",
+    "sql_error",
+    "supply_collation",
+]

@@ -1,0 +1,129 @@
+"""The terms by which an index finds rows, where PostgreSQL has a GIN or GiST index.
+
+Every row that matches has a term in one of the ranges of the query. The condition itself is checked afterwards, so
+different values may share a term. A value without other terms has the empty one.
+"""
+
+import math
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, TypeAlias
+
+from quorate.sqlvalues.array_text import dumped, flattened, unpacked
+from quorate.sqlvalues.json_queries import top_keys
+from quorate.sqlvalues.json_text import parsed, printed
+from quorate.sqlvalues.search_queries import QueryItem, read_query, reduced
+from quorate.sqlvalues.search_vectors import read_vector
+from quorate.sqlvalues.signatures import function
+from quorate.sqlvalues.trigrams import THRESHOLDS, trigrams_of
+
+# None stands for all terms.
+_Ranges: TypeAlias = list[tuple[str, str]] | None
+
+_TERM_LENGTH_MAX: Final = 100
+_HIGHEST: Final = "\U0010ffff" * _TERM_LENGTH_MAX
+_FRACTION: Final = re.compile(r"-?[0-9]+\.[0-9]+")
+# Equal intervals, and equal documents, can have very different texts.
+_HAS_MANY_FORMS: Final = re.compile(r"\A[\[{]|\A-?[0-9]+(?: year| mon| day|:[0-9]{2}:)").match
+_BY_FREQUENCY: Final = " etaoinsrhldcumfpgwyb"
+
+
+def _term_of(element: Any) -> str:
+    """Return the same term for equal elements, whatever their type is."""
+    text = str(element or 0).rstrip(" ") if element != "" else ""
+    return text.rstrip("0").rstrip(".") if _FRACTION.fullmatch(text) else "" if _HAS_MANY_FORMS(text) else text
+
+
+def _elements(form: str) -> list[str]:
+    return [_term_of(one) for one in flattened(unpacked(form)) if one is not None]
+
+
+def _leaves(value: Any, path: str = "") -> Iterator[str]:
+    if isinstance(value, dict):
+        for key, one in value.items():
+            yield from _leaves(one, f".{key}{path}"[:_TERM_LENGTH_MAX])
+    elif isinstance(value, list):
+        for one in value:
+            yield from _leaves(one, path)
+    else:
+        yield f"={_term_of(printed(value))}{path}"
+
+
+@function()
+def _terms(kind: str, value: str) -> str:
+    terms: Iterable[str]
+    if kind == "jsonb":
+        terms = [*_leaves(parsed(value)), *(f"?{key}" for key in top_keys(value))]
+    else:
+        terms = (
+            read_vector(value) if kind == "tsvector" else _elements(value) if kind == "array" else trigrams_of(value)
+        )
+    return dumped(sorted({term[:_TERM_LENGTH_MAX] for term in terms}) or [""])
+
+
+def _any_of(terms: Iterable[str]) -> _Ranges:
+    return [(term, term) for term in terms]
+
+
+def _rarity(term: str) -> tuple[int, str]:
+    """Guess how few rows have a term. There are no statistics."""
+    return sum(_BY_FREQUENCY.find(character) % (len(_BY_FREQUENCY) + 1) for character in term), term
+
+
+def _all_of(terms: Iterable[str]) -> _Ranges:
+    return _any_of(sorted(terms, key=_rarity)[-1:]) or None
+
+
+def _lexeme_ranges(item: QueryItem, *operands: _Ranges) -> _Ranges:
+    if not operands:
+        return [(item.lexeme, item.lexeme + _HIGHEST * item.is_prefix)]
+    known = [ranges for ranges in operands if ranges is not None]
+    if item.operator in ("!", "|"):
+        return known[0] + known[1] if len(known) == 2 else None
+    return max(known, key=lambda ranges: min(_rarity(low) for low, _ in ranges), default=None)
+
+
+def _trigram_ranges(operator: str, query: str) -> _Ranges:
+    if operator in ("~~", "~~*", "="):
+        # With ILIKE, İ equals i with a combining dot, and Σ equals ς. Their trigrams differ.
+        parts = re.split(r"[%_\\]", query)
+        return _all_of(one for part in parts for one in trigrams_of(part) if " " not in one and _is_stable(one, query))
+    name = {"%": "similarity", "%>": "word_similarity", "%>>": "strict_word_similarity"}.get(operator)
+    trigrams = sorted(set(trigrams_of(query)), key=_rarity)
+    if name is None:
+        return _any_of(trigrams) if operator in ("<%", "<<%") else None
+    # A similar text shares at least this many, so it has one that is not among the most common ones.
+    shared_count = max(math.floor(len(trigrams) * THRESHOLDS[name]), 1)
+    return _any_of(trigrams[shared_count - 1 :])
+
+
+def _is_stable(trigram: str, query: str) -> bool:
+    return "σ" not in trigram and "ς" not in trigram and not ("i" in trigram and "İ" in query)
+
+
+def _ranges_of(kind: str, operator: str, query: str) -> _Ranges:
+    match kind, operator:
+        case "tsvector", "@@":
+            return reduced(read_query(query), _lexeme_ranges) if query else []
+        case "trigram", _:
+            return _trigram_ranges(operator, query)
+        case "array", "@>" | "=":
+            return _all_of(_elements(query))
+        case "array", "&&" | "<@":
+            return _any_of(_elements(query) + [""] * (operator == "<@"))
+        case "jsonb", "@>" | "=":
+            return _all_of(_leaves(parsed(query)))
+        case "jsonb", "?":
+            return _any_of([f"?{query}"])
+        case "jsonb", "?|" | "?&":
+            keys = [f"?{key}" for key in flattened(unpacked(query)) if key is not None]
+            return _any_of(keys) if operator == "?|" else _all_of(keys)
+    return None
+
+
+@function()
+def _term_ranges(kind: str, operator: str, query: str) -> str:
+    """The indexed value is the left operand."""
+    if (ranges := _ranges_of(kind, operator, query)) is None:
+        ranges = [("", _HIGHEST)]
+    return dumped(sorted({(low[:_TERM_LENGTH_MAX], high[:_TERM_LENGTH_MAX]) for low, high in ranges}))

@@ -1,0 +1,67 @@
+"""Time zones by the names that PostgreSQL takes. As there, their rules come from the operating system."""
+
+import re
+import zoneinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from functools import cache, lru_cache
+from typing import Final
+
+from quorate.sqlvalues.types import sql_error
+
+# An abbreviation is a fixed offset, even if a zone with summer time has the same name.
+_HOURS: Final = {
+    name: hours
+    for hours, names in {
+        -10: "hst",
+        -9: "akst",
+        -8: "pst akdt",
+        -7: "mst pdt",
+        -6: "cst mdt",
+        -5: "est cdt",
+        -4: "edt ast",
+        0: "utc gmt z zulu ut uct wet",
+        1: "cet met bst wat",
+        2: "eet cest mest sast",
+        3: "eest eat",
+        8: "awst hkt",
+        9: "jst kst",
+        10: "aest",
+        11: "aedt",
+        12: "nzst",
+        13: "nzdt",
+    }.items()
+    for name in names.split()
+}
+_POSIX: Final = re.compile(r"(?:[a-z]*+|etc/gmt)([-+]?)([01]?\d|2[0-3])(?::([0-5]\d)(?::([0-5]\d))?)?", re.ASCII)
+
+
+@cache
+def _spellings() -> dict[str, str]:
+    return {name.lower(): name for name in zoneinfo.available_timezones()}
+
+
+@lru_cache(1024)
+def zone_named(name: str) -> tzinfo:
+    """Return a zone. In a name such as `UTC+3`, the hours count to the west, as POSIX has it."""
+    folded = name.lower()
+    if folded in _HOURS:
+        return timezone(timedelta(hours=_HOURS[folded]))
+    if match := _POSIX.fullmatch(folded):
+        hours, minutes, seconds = map(int, match.groups("0")[1:])
+        return timezone(timedelta(hours=hours, minutes=minutes, seconds=seconds) * (1 if match[1] == "-" else -1))
+    try:
+        return zoneinfo.ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        if folded not in _spellings():
+            raise sql_error("22023", f'time zone "{name:.200}" not recognized') from None
+        return zoneinfo.ZoneInfo(_spellings()[folded])
+
+
+def to_local(moment: datetime, zone: tzinfo) -> datetime:
+    """Return what the clocks of a zone show at a time in UTC."""
+    return moment.replace(tzinfo=UTC).astimezone(zone).replace(tzinfo=None)
+
+
+def to_utc(local: datetime, zone: tzinfo) -> datetime:
+    """Return the time in UTC. A local time that is skipped or repeated has two readings, and the later one counts."""
+    return local - min(zone.utcoffset(local.replace(fold=fold)) or timedelta() for fold in (0, 1))
