@@ -136,3 +136,18 @@ def test_a_start_and_a_signal_commit_with_a_session(db, sessions):
     with pytest.raises(Refused), db.transaction() as tx:
         run.signal_in(tx, "paid", 3)
     assert balances(sessions) == [1]
+
+
+def test_rows_do_not_commit_with_a_job_that_has_lost_its_advisory_lock(db, sessions):
+    @(payments := db.queue("q", attempts=1, keep_results=60)).worker()
+    @exactly_once(sessions)
+    def pay(_job):
+        with sessions.begin() as session:
+            session.execute(sa.text("SELECT pg_advisory_xact_lock(7)"))
+            session.add(Account())
+        [(holder, *_)] = db.execute("QUORATE.HOLDERS", name := "quorate:sql:{app}:advisory::7")
+        db.execute("QUORATE.RELEASE", name, holder)
+
+    with pytest.raises(JobFailed, match="no longer held"):
+        payments.result(payments.put(None), timeout=60)
+    assert balances(sessions) == []

@@ -301,7 +301,8 @@ class Transaction:
             phantoms.check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
         ]
         added = [command for part in parts for command in part._commands]
-        return transaction(0, watches, [*checks, *added, *self._commands], self._holds, is_atomic=True), len(checks)
+        holds = list(dict.fromkeys(hold for one in (self, *parts) for hold in one._holds))
+        return transaction(0, watches, [*checks, *added, *self._commands], holds, is_atomic=True), len(checks)
 
     async def _commit(self, parts: list["Transaction"]) -> list[Any]:
         command, check_count = self._as_command(parts)
