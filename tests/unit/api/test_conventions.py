@@ -13,7 +13,7 @@ from quorate.kernel import errors, parse_span
 
 PACKAGES = ["", ".sync", ".api", ".client", ".services", ".services.workflows", ".resilience", ".sql"]
 # Numbers that are not spans. Names that end in `_s` or `_at` state their unit, and are not for applications.
-OTHERS = {"share", "per_second", "hedge", "tolerance", "value", "low", "high", "now", "least", "_remaining"}
+OTHERS = {"args", "share", "per_second", "hedge", "tolerance", "value", "low", "high", "now", "least", "_remaining"}
 # The library passes these to hooks and results, or they follow sqlite3.
 REPORTED = {"patience", "elapsed", "retry_after", "Clock.sleep", "Policy.emit", "Connection.backup"}
 
