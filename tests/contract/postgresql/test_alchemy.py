@@ -172,7 +172,6 @@ def test_statement_gives_the_rows_of_postgresql(engines, statement):
     "values",
     [{"name": "x" * 13}, {"name": "ZOË"}, {"name": None}, {"price": -1}, {"price": 10**8}, {"price": Item.price / 0},
      {"number": 2**31}, {"mood": "angry"}, {"data": {"secret": 1}}, {"shop_id": 1}],
-    ids=str,
 )  # fmt: skip
 def test_bad_value_gives_the_error_of_postgresql(engines, values):
     def work(connection):
