@@ -105,7 +105,7 @@ def random_statement(rng, number, columns, constraints):
         f"ALTER TABLE t {action}": 10,
         f"INSERT INTO t (id, {a}) VALUES ({number}, {rng.choice([value, 1.25, 40_000, number])})": 4,
         f"UPDATE t SET {a} = {rng.choice([value, 'DEFAULT'])} WHERE id % 3 = {number % 3}": 2,
-        f"CREATE INDEX i{number} ON t (lower({a}::text), {b} DESC) WHERE {b} IS NOT NULL": 1,
+        f"CREATE INDEX i{number} ON t (lower({a}::varchar(9)), {b} DESC) WHERE {b} IS NOT NULL": 1,
         rng.choice(["BEGIN", "BEGIN", "COMMIT", "ROLLBACK"]): 2,
     }
     return rng.choices(list(statements), list(statements.values()))[0]
