@@ -25,6 +25,17 @@ STOP_WORDS: Final = {
         if in into is it:,s,self just me more most my:,self no:,r,t,w of off on:,ce,ly or other our:,s,selves out over
         own s same she should so some such t tha:n,t the:,ir,irs,m,mselves,n,re,se,y this those through to too under
         until up very was we were wh:at,en,ere,ich,ile,o,om,y will with you:,r,rs,rself,rselves"""),
+    "finnish": _words("""ei eivät emme en et ett:e,ä he hei:dän,dät,hin,lle,llä,ltä,ssä,stä,tä
+        hän:,een,elle,ellä,eltä,en,essä,estä,et,tä itse ja johon joi:den,hin,ksi,lla,lle,lta,na,ssa,sta,ta jok:a,si
+        jol:la,le,ta jon:a,ka jos:,sa,ta jot:a,ka kanssa kei:den,hin,ksi,lle,llä,ltä,nä,ssä,stä,tä
+        kene:en,ksi,lle,llä,ltä,n,nä,ssä,stä,t ket:kä,ä koska kuin kuka kun me mei:dän,dät,hin,lle,llä,ltä,ssä,stä,tä
+        mihin mik:si,ä mil:le,lä,tä min:kä,ua,ulla,ulle,ulta,un,ussa,usta,ut,uun,ä mis:sä,tä mit:kä,ä mukaan mutta ne
+        nii:den,hin,ksi,lle,llä,ltä,n,nä,ssä,stä,tä noi:den,hin,ksi,lla,lle,lta,n,na,ssa,sta,ta nuo nyt
+        näi:den,hin,ksi,lle,llä,ltä,nä,ssä,stä,tä nämä ole:,mme,n,t,tte
+        oli:,mme,n,si,simme,sin,sit,sitte,sivat,t,tte,vat oll:a,eet,ut on ovat poikki se sekä sen sii:hen,nä,tä siksi
+        sil:le,lä,tä sin:ua,ulla,ulle,ulta,un,ussa,usta,ut,uun,ä sitä tai tallä te
+        tei:dän,dät,hin,lle,llä,ltä,ssä,stä,tä tuo:,hon,ksi,lla,lle,lta,n,na,ssa,sta,tä tähän täksi täl:le,tä tämä:,n
+        tänä täs:sä,tä tätä vaan vai:,kka yli"""),
     "french": _words("""à ai:,e,ent,es,t as au:,x aur:a,ai,aient,ais,ait,as,ez,iez,ions,ons,ont
         av:aient,ais,ait,ec,ez,iez,ions,ons ay:ant,ante,antes,ants,ez,ons c ce ces d dans de des du elle en es est et
         eu:,e,es,rent,s,sse,ssent,sses,ssiez,ssions,t,x eû:mes,t,tes fu:rent,s,sse,ssent,sses,ssiez,ssions,t
@@ -40,6 +51,15 @@ STOP_WORDS: Final = {
         sehr sein:,e,em,en,er,es selbst sich sie sind so solche:,m,n,r,s soll:,te sondern sonst um und
         uns:,e,em,en,er,es unter viel vom von vor war:,en,st was weg weil weiter welche:,m,n,r,s wenn werde:,n wie
         wieder will wir:,d,st wo woll:en,te während würde:,n zu:,m,r zwar zwischen über"""),
+    "hungarian": _words("""a abban ahhoz aho:gy,l aki:,k akkor alatt amely:,ek,ekben,eket,et,nek ami:,kor,t amolyan amíg
+        annak arr:a,ól az azo:k,n,nban azt:,án azután azzal azért be belül benne bár cikk:,ek,eket csak de e ebben eddig
+        egy:,es,etlen,ik,re,éb egész ehhez ekkor el ellen első elég elő:,ször,tt emilyen ennek erre ez eze:k,n ezt ezzel
+        ezért fel:,é hanem hiszen hogy:,an igen ill:,.,etve ilyen:,kor ismét ison itt jobban jó jól kell:,ett
+        keres:sünk,ztül ki kívül köz:ött,ül leg:alább,yen lehet:,ett lenn:e,i lesz lett mag:a,át majd meg mel:lett,y,yek
+        mert mi mikor milyen min:den,denki,dent,dig,t,tha mit mivel miért most már más:,ik még míg nagy:,obb,on ne
+        nek:em,i nem nincs néh:a,ány nélkül olyan ott pedig persze rá s saját sem:,mi sok:,at,kal sze:mben,rint szinte
+        számára talán tehát teljes tovább:,á több ugyanis utolsó után:,a vagy:,is,ok val:aki,ami,amint,ó van:,nak vele
+        vis:sza,zont vol:na,t,tak,tam,tunk által:,ában át én éppen és így össze úgy új újabb újra ő ők őket"""),
     "italian": _words("""a:,d,gl,gli,i,l,ll,lla,lle,llo abbia:,mo,no,te anche
         ave:mmo,ndo,sse,ssero,ssi,ssimo,ste,sti,te,va,vamo,vano,vate,vi,vo avut:a,e,i,o
         avr:ai,anno,ebbe,ebbero,ei,emmo,emo,este,esti,ete,à,ò c che chi ci co:i,l,me,n,ntro cui
@@ -52,6 +72,13 @@ STOP_WORDS: Final = {
         star:ai,anno,ebbe,ebbero,ei,emmo,emo,este,esti,ete,à,ò ste:mmo,sse,ssero,ssi,ssimo,ste,sti,tte,ttero,tti
         stia:,mo,no,te sto su:,a,e,gl,gli,i,l,ll,lla,lle,llo,o,oi ti tra tu:,a,e,o,oi,tti,tto un:,a,o vi voi
         vostr:a,e,i,o è"""),
+    "norwegian": _words("""alle at av bare begge ble:,i bli:,r,tt både båe da de deg dei:,m,ra,res dem den:,ne der:,e,es
+        det:,te di din disse ditt du dykk:,ar då eg ein eit:,t elle:r,s en enn er et ett:,er for:,di fra før ha hadde
+        han:,s har henn:ar,e,es her hjå ho hoe honom hoss:,en hun hva hve:m,r hvi:lke,lken,s hvor:,dan,for i ikk:e,je
+        ing:en,i inkje inn:,i ja jeg kan kom kor:leis,so kun:,ne kva:,r,rhelst kven kvi:,for man:,ge me med:,an meg:,et
+        mellom men mi min:,e mitt mot mykje ned no noe:,n nok:a,o,on,or,re nå når og også om opp oss over på samme seg
+        selv si sia sid:an,en sin:,e sitt sjøl skal skulle slik so som:,me,t så sånn til um upp ut uten var:,t,te ved
+        ver:e,te vi vil:,le vor:e,s,t vår vær:e,t å"""),
     "portuguese": _words("""a:,o,os,s,té aquel:a,as,e,es aquilo com como d:a,as,e,o,os del:a,as,e,es depois e
         el:a,as,e,es em entre era:,m ess:a,as,e,es est:a,amos,as,ava,avam,e,eja,ejam,ejamos,es,eve,ou,á,ávamos,ão
         estiv:e,emos,er,era,eram,erem,ermos,esse,essem,éramos,éssemos eu fo:i,mos,r,ra,ram,rem,rmos,sse,ssem fui
@@ -87,4 +114,7 @@ STOP_WORDS: Final = {
         me:d,llan,n mi:g,n,na,tt mot mycket ni nu när någ:on,ot,ra och om oss på samma sedan si:g,n,na,tta själv skulle
         som så sådan:,a,t till under upp ut utan vad var:,a,för,it,je,s,t vem vi vid vilk:a,as,en,et vår:,a,t än är åt
         över"""),
+    "turkish": _words("""acaba ama aslında az bazı belki bir:i,kaç,şey biz bu da daha de defa diye en eğer gibi hem
+        hep:,si her hiç ile ise için kez ki kim mu mü mı nasıl ne neden ner:de,ede,eye niye niçin o sanki siz tüm ve
+        veya ya yani çok çünkü şey şu"""),
 }

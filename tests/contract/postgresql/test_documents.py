@@ -122,8 +122,8 @@ def test_configuration_has_the_stems_and_stop_words_of_postgresql(engine, peer, 
 
 
 def test_other_configurations_and_stemmers_are_refused(engine, monkeypatch):
-    with pytest.raises(sqlite3.NotSupportedError, match='"turkish"'):
-        computed(engine, "to_tsvector('turkish', '')")
+    with pytest.raises(sqlite3.NotSupportedError, match='"nepali"'):
+        computed(engine, "to_tsvector('nepali', '')")
     monkeypatch.setitem(search_words._DIGESTS, "porter", "0" * 16)
     with pytest.raises(sqlite3.OperationalError, match="install snowballstemmer=="):
         computed(engine, "to_tsvector('porter', 'cats')")
