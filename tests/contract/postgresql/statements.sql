@@ -126,3 +126,25 @@ SELECT mode() WITHIN GROUP (ORDER BY price DESC), percentile_cont(0.3) WITHIN GR
 SELECT id FROM item WHERE count(*) > 0
 SELECT least(0.000, 0.00)::text, least(0.0, 0.00, 1)::text, greatest(1.0, 1.00)::text, greatest(1.00, 0, 1.0)::text
 SELECT nullif(DATE '2020-01-02', TIMESTAMPTZ '2020-01-03 00:00+00'), nullif(TIMESTAMP '2020-01-02 03:00', DATE '2020-01-02')
+SELECT name, count(*) FROM item
+SELECT * FROM item GROUP BY shelf
+SELECT shelf FROM item GROUP BY shelf HAVING stock > 0
+SELECT shelf FROM item GROUP BY shelf ORDER BY name
+SELECT sum(stock) OVER () FROM item GROUP BY shelf
+SELECT stock FROM item GROUP BY stock / 2
+SELECT (SELECT label FROM shelf WHERE id = stock) FROM item GROUP BY name
+SELECT label FROM (SELECT * FROM shelf) s GROUP BY id
+SELECT label FROM item JOIN shelf ON shelf.id = shelf GROUP BY item.id
+SELECT s.*, sum(count(*)) OVER (ORDER BY b) FROM item JOIN shelf s (a, b) ON a = shelf GROUP BY a
+SELECT stock / 2 + 1, count(*) FILTER (WHERE sold), array_agg(id ORDER BY name) FROM item GROUP BY stock / 2
+SELECT sold AND stock > 0 FROM item GROUP BY 1 HAVING (sold AND stock > 0) OR count(*) > 3
+SELECT (SELECT max(stock) + id FROM shelf WHERE id = shelf) FROM item GROUP BY shelf
+SELECT name, (SELECT sum(id + stock) + stock FROM shelf) FROM item
+SELECT id, count(*) FROM item FULL JOIN shelf USING (id) GROUP BY id
+SELECT DISTINCT shelf FROM item ORDER BY name
+SELECT count(s.*), count(item.*) FROM item LEFT JOIN shelf s ON s.id = shelf
+SELECT count(*) FROM (SELECT random() AS r FROM item) x WHERE r <> r
+WITH x AS (SELECT gen_random_uuid() AS u FROM item) SELECT u = u FROM x
+WITH RECURSIVE x (n, r) AS (SELECT 1, random() UNION ALL SELECT n + 1, random() FROM x) SELECT n, r = r FROM x LIMIT 3
+SELECT r = r FROM (SELECT random() AS r FROM item ORDER BY id LIMIT 2 FOR UPDATE) x
+SELECT text(price), int4(price), float8(stock), jsonb('[1.0]') FROM item

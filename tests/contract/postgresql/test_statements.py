@@ -165,3 +165,26 @@ def test_a_condition_has_ten_thousand_alternatives(sql, one):
 def test_a_list_has_a_hundred_thousand_parameters(sql):
     text = f"SELECT id FROM item WHERE id IN ({', '.join('?' * 100_000)})"
     assert sql.execute(text, range(-99_997, 3)).fetchall() == [(1,), (2,)]
+
+
+def test_a_view_computes_a_random_column_once(sql):
+    text = "CREATE VIEW drawn AS SELECT random() AS r FROM shelf; SELECT DISTINCT r = r FROM drawn"
+    assert outcome(sql, text)[1] == ["[True]"]
+
+
+@pytest.mark.parametrize("table", ["temp.sqlite_schema", "temp.sqlite_master", "sqlite_temp_schema"])
+def test_the_temporary_schema_needs_no_alias(sql, table):
+    assert sql.execute(f"SELECT name FROM {table}").fetchall() == []
+
+
+@pytest.mark.parametrize(
+    ("text", "sqlstate"),
+    [
+        ("UPDATE item SET stock = 1 RETURNING (SELECT sum(stock) FROM item)", "0A000"),
+        ("UPDATE item SET stock = 1 FROM shelf s WHERE s.id = shelf RETURNING s.label", "0A000"),
+        ("SELECT json_build_array(item.*) FROM item", "0A000"),
+        ("SELECT setval('item_id_seq', 50); INSERT INTO item DEFAULT VALUES; SELECT currval('item_id_seq')", "55000"),
+    ],
+)
+def test_what_would_have_another_answer_is_refused(sql, text, sqlstate):
+    assert outcome(sql, text) == sqlstate

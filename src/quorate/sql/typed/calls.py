@@ -34,6 +34,7 @@ _RANKINGS: Final = {
     "cume_dist": FLOAT8,
 }
 _OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
+_CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "timestamptz", "uuid", "jsonb")
 _SQLITE_OPERATORS: Final = ("+", "-", "*", "/", "%", "||", "&", "|", "<<", ">>", "->", "->>")
 _SQLITE_FUNCTIONS: Final = ("abs", "avg", "length", "round", "sum", "json_each")
 _SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_array", "json_group_object")
@@ -114,8 +115,8 @@ def role_of(name: str) -> str:
 
 def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     """Compile a call in an expression."""
-    name = folded(call.name)
-    arguments = [scope.value(one) for one in call.arguments if not isinstance(one, nodes.Star)]
+    name, start = folded(call.name), len(scope.unit.mentions)
+    arguments = [_argument(one, call, scope) for one in call.arguments if one != nodes.Star()]
     is_aggregate = role_of(name) == "aggregate" or name in ("count", "min", "max", *_SQLITE_AGGREGATES)
     if is_aggregate or call.window or call.order or call.condition or call.is_distinct:
         value = _over_rows(call, name, arguments, scope)
@@ -123,7 +124,10 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
             own = [quoted(one.qualifier) + "." for one in scope.sources]
             if call.window or '".' not in value.sql or any(one in value.sql for one in own):
                 raise sql_error("42803", f"the aggregate or window function {name} is not allowed in this place")
-            value, scope.has_aggregate = value.renamed(f"(SELECT {value.sql})"), False
+            value = value.renamed(f"(SELECT {value.sql})")
+        if call.window is None:  # it belongs to the innermost query whose columns it uses
+            owner = next((one for one in scope.chain() if one.take_mentions(start)), scope)
+            owner.has_aggregate |= owner.sets is not None
     elif name in ("coalesce", "ifnull", "greatest", "least") and arguments:
         value = _one_of(name, unified(arguments, name.upper()))
     elif name == "nullif" and len(arguments) == 2:
@@ -132,14 +136,28 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         names = {first.type.name, arguments[0].type.name}
         if names <= {*INTEGERS} or names <= {"date", "timestamp", "timestamptz"}:  # compared without a cast
             value = coerced(value, arguments[0].type, "explicit")
+    elif name in _CASTS and name not in SIGNATURES and len(arguments) == 1:
+        value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
+        scope.take_mentions(start)  # it may be an aggregate of the application
     else:
         value = applied(name, arguments)
         value = _in_select_list(value, name, scope) if role_of(name) == "set" else value
     return value._replace(name=name.partition(" ")[0])
+
+
+def _argument(term: nodes.Term, call: nodes.FunctionCall, scope: Scope) -> Value:
+    """`count(t.*)` leaves out the rows that an outer join has added, in which even a NOT NULL column is NULL."""
+    if not isinstance(term, nodes.Star):
+        return scope.value(term)
+    is_count = call.name == "count" and not call.is_distinct
+    sources = [one for one in scope.sources if one.name == folded(term.table) and is_count]
+    if (found := next((one for source in sources for one in source.columns if not one.is_nullable), None)) is None:
+        raise unsupported(f"the whole row {term.table}.* as a value", "name its columns")
+    return found
 
 
 def _for_sqlite(value: Value) -> str:
@@ -178,7 +196,6 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
         over += f" OVER ({_window(call.window, scope)})"
     scope.has_window |= call.window is not None
-    scope.has_aggregate |= call.window is None
     if name == "count" and len(arguments) <= 1:
         counted = "".join(f"DISTINCT {one.ordered}" if call.is_distinct else one.stored or one.sql for one in arguments)
         return Value(f"count({counted or '*'}){over}", INT8, is_nullable=False)

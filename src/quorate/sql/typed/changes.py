@@ -1,5 +1,6 @@
 """Compiles INSERT, UPDATE and DELETE."""
 
+import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
@@ -9,6 +10,7 @@ from quorate.sql.typed.queries import compile_common, compile_items
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.scopes import Scope, Source
 from quorate.sql.typed.sources import compile_origin, stored_table
+from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
@@ -38,12 +40,23 @@ def compile_change(change: nodes.Change, outer: Scope) -> tuple[str, list[Value]
             origin = origin or " FROM (SELECT 1)" * (len(scope.unit.tables) > seen_count or bool(prefix))
             text = f"{verb} {target} SET {assignments}{origin}{where}"
     # Here SQLite knows the table only by its own name.
-    columns = (
-        compile_items(change.returning, outer.inner(Source.of(table, alias, table.name))) if change.returning else []
-    )
+    columns = _returned(change, outer.inner(Source.of(table, alias, table.name))) if change.returning else []
     return prefix + text + " RETURNING " * bool(columns) + ", ".join(
         f"{one.sql} AS {quoted(one.name)}" for one in columns
     ), columns
+
+
+def _returned(change: nodes.Change, scope: Scope) -> list[Value]:
+    seen_count = len(scope.unit.tables)
+    try:
+        columns = compile_items(change.returning, scope)
+    except sqlite3.Error as error:
+        if change.origin and getattr(error, "sqlstate", "") == "42P01":
+            raise unsupported("RETURNING of another table's columns", "return them with a subquery") from error
+        raise
+    if scope.sources[0].relation in scope.unit.tables[seen_count:]:  # it would see the changes, unlike in PostgreSQL
+        raise unsupported("a subquery in RETURNING that reads the changed table", "run it as a statement of its own")
+    return columns
 
 
 def _columns(table: Relation, names: Sequence[str]) -> list[TypedColumn]:

@@ -9,7 +9,7 @@ from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, Relations, TypedColumn
-from quorate.sql.typed.scopes import MARK, Scope, Source, Unit
+from quorate.sql.typed.scopes import MARK, Scope, Source, Unit, computed_once
 from quorate.sql.typed.terms import compile_term
 from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
 
@@ -43,7 +43,8 @@ def compile_expression(
 
 def compile_statement(text: str, relations: Relations, rows: Mapping[str, Relation] | None = None) -> Compiled:
     """Compile a statement of a definition. The rows are NEW and OLD of a trigger."""
-    return compile_tree(Parser(text).statement(), relations, (), (), rows)
+    found = compile_tree(tree := Parser(text).statement(), relations, (), (), rows)
+    return found._replace(text=computed_once(found.text)) if isinstance(tree, nodes.Query) else found
 
 
 def compile_tree(

@@ -184,7 +184,8 @@ class ConnectionFunctions:
             if not str(error).startswith("no such table"):
                 raise
             value = None
-        value = self._step_ids(name, position) if value is None else value
+        if value is None:  # `currval` cannot know it, because inserts move it without a call
+            return self._step_ids(name, position)
         if not position or position[1]:
             self._last_values[name] = value
         return value
@@ -203,7 +204,7 @@ class ConnectionFunctions:
     def _last_value(self, spelled: str) -> int:
         if (value := self._last_values.get(Reader(spelled).table_name())) is None:
             raise sql_error(
-                "55000", f"this connection has not called nextval({spelled}); for a generated id, use RETURNING"
+                "55000", f"currval({spelled}) needs an earlier nextval; for a generated id, use RETURNING instead"
             )
         return value
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value, coerced, sort_key, unified
-from quorate.sql.typed.scopes import Rows, Scope
+from quorate.sql.typed.scopes import Rows, Scope, computed_once
 from quorate.sql.typed.sources import compile_origin, with_names
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
@@ -76,7 +76,9 @@ def compile_common(tables: list[nodes.CommonTable], outer: Scope) -> tuple[str, 
             scope.common[folded(table.name)] = (alias, named)
 
         declare((rows := compile_query(table.query, scope, declare if table.may_recurse else None)).columns)
-        texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
+        text = rows.text()
+        is_volatile = computed_once(text) != text and f"{alias} AS" not in text  # a recursive one may be endless
+        texts.append(f"{alias} AS {'MATERIALIZED' if is_volatile else table.materialization.upper()} ({text})")
     return f"WITH {', '.join(texts)} ", scope
 
 
@@ -99,9 +101,10 @@ def _select(select: nodes.Select, order: list[nodes.SortKey], scope: Scope) -> R
     columns = compile_items(select.items, scope)
     group = [_key(one, columns, scope, prefers_input=True) for term in select.group for one in _flattened(term)]
     after += " GROUP BY " * bool(group) + ", ".join(one.text for one in group)
-    after += f" HAVING {compile_filter(select.having, scope)}" if select.having else ""
+    after += f" HAVING {scope.value(nodes.Operation('and', [select.having])).sql}" if select.having else ""
     keys = [_key(one.term, columns, scope) for one in order]
     distinct = [_key(one, columns, scope).value for one in select.distinct_on]
+    _check_merged(group, columns * select.is_distinct, keys, scope)
     is_merged = bool(group) or scope.has_aggregate or scope.has_window
     for call, alias in scope.sets.items():
         if is_merged and not any(alias in one.value.sql for one in group):
@@ -117,6 +120,23 @@ def _select(select: nodes.Select, order: list[nodes.SortKey], scope: Scope) -> R
         may_lock=not (is_merged or select.is_distinct),
     )
     return _first_of_each(rows, distinct, keys, order, scope) if distinct else _sorted(rows, keys, order)
+
+
+def _check_merged(group: list[_Key], distinct: list[Value], order: list[_Key], scope: Scope) -> None:
+    """Refuse a value that SQLite would take from any row of a group. Programs with its own tables may rely on that."""
+    mentions, shape_of = scope.take_mentions(), scope.unit.shape_of
+    if not all(one.is_typed for one in scope.unit.tables):
+        return
+    if distinct and {shape_of(one.value.sql) for one in order} - {shape_of(one.sql) for one in distinct}:
+        raise sql_error("42P10", "for SELECT DISTINCT, ORDER BY expressions must appear in select list")
+    grouped = {shape_of(one.value.sql) for one in group}
+    for source, name, texts in mentions if group or scope.has_aggregate else ():
+        table = source.relation
+        key = [source.columns[list(table.columns).index(one)].sql for one in table.key] if table else []
+        if not (key and grouped.issuperset(key)) and grouped.isdisjoint(map(shape_of, texts)):
+            raise sql_error(
+                "42803", f'column "{source.name}.{name}" must appear in GROUP BY or be used in an aggregate function'
+            )
 
 
 def _flattened(term: nodes.Term) -> list[nodes.Term]:

@@ -59,6 +59,9 @@ class Relation(NamedTuple):
     null_targets: Mapping[frozenset[str], str] = {}
     # The enum types of its columns.
     enum_types: Mapping[str, tuple[str, ...]] = {}
+    # The folded names of its primary key, and whether a typed connection has defined it.
+    key: tuple[str, ...] = ()
+    is_typed: bool = False
 
     def relation(self, _name: str, /) -> None:
         """See `Relations`. The expressions in its own definition see no other table."""

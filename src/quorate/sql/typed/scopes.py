@@ -22,6 +22,12 @@ MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
 _MARKED: Final = re.compile(f"{MARK}(\\d+){MARK}")
 _NUMBERED: Final = re.compile(f"{MARK}\\d+{MARK}|quorate_from_\\d+")
+_IS_VOLATILE: Final = re.compile(r"\b(?:random|pg_(?:random_uuid|clock_time|nextval|setval|advisory))\(").search
+
+
+def computed_once(query: str) -> str:
+    """Return a query for FROM. Without OFFSET, SQLite would call `random()` or `nextval()` for each use of a column."""
+    return f"SELECT * FROM ({query}) LIMIT -1 OFFSET 0" if _IS_VOLATILE(query) else query
 
 
 class Rows(NamedTuple):
@@ -48,11 +54,20 @@ class Rows(NamedTuple):
     def wrapped(self) -> Rows:
         """Return a plain query that selects from this one."""
         columns = [one.renamed(f"_{at}") for at, one in enumerate(self.columns)]
-        return Rows(columns, after=f" FROM ({self.text()})", has_one_row=self.has_one_row)
+        return Rows(columns, after=f" FROM ({computed_once(self.text())})", has_one_row=self.has_one_row)
 
     def plain(self) -> Rows:
         """Return a plain query with the same rows."""
         return self if self.is_plain else self.wrapped()
+
+
+class _Mention(NamedTuple):
+    """A column that a query uses after GROUP BY, and outside of its aggregates."""
+
+    source: Source
+    name: str
+    # The column, and each expression around it.
+    texts: list[str]
 
 
 @dataclass(slots=True)
@@ -69,6 +84,7 @@ class Unit:
     pinned: dict[tuple[int, Callable[[Any], Any]], Any] = field(default_factory=dict)
     tables: list[Relation] = field(default_factory=list)
     numbers: Iterator[int] = field(default_factory=count)
+    mentions: list[_Mention] = field(default_factory=list)
 
     def inlined(self, sql: str, kind: type = str) -> str:
         """Replace the parameters of a kind by their values. An index on an expression is found by its text."""
@@ -158,7 +174,24 @@ class Scope:
 
     def value(self, term: nodes.Term) -> Value:
         """Compile an expression."""
-        return self.unit.compile_term(term, self)
+        start, value = len(self.unit.mentions), self.unit.compile_term(term, self)
+        for mention in self.unit.mentions[start:]:
+            mention.texts.append(value.sql)
+        return value
+
+    def _mentioned(self, column: Value) -> Value:
+        if self.sets is not None:
+            owners = (
+                one for one in self.sources if any(own.sql == column.sql for own in one.shown(folded(column.name)))
+            )
+            self.unit.mentions += [_Mention(one, column.name, [column.sql]) for one in owners]
+        return column
+
+    def take_mentions(self, start: int = 0) -> list[_Mention]:
+        """Remove and return the mentions of its own columns, from a place in `Unit.mentions` on."""
+        found = self.unit.mentions[start:]
+        self.unit.mentions[start:] = [one for one in found if one.source not in self.sources]
+        return [one for one in found if one.source in self.sources]
 
     def rows(self, query: nodes.Query) -> Rows:
         """Compile a subquery."""
@@ -192,7 +225,7 @@ class Scope:
                 if len(found := scope.own_columns(table, name, how)) > 1:
                     raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
                 if found:
-                    return found[0]
+                    return scope._mentioned(found[0])
         named = [source for scope in self.chain() for source in scope.sources if source.name == (table or name)]
         if table and not named:
             raise sql_error("42P01", f'missing FROM-clause entry for table "{reference.table}"')
@@ -210,5 +243,5 @@ class Scope:
         merged = {} if star.table else self.merged
         return [
             *merged.values(),
-            *(one for source in sources for one in source.shown() if folded(one.name) not in merged),
+            *(self._mentioned(one) for source in sources for one in source.shown() if folded(one.name) not in merged),
         ]

@@ -4,7 +4,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.operands import Value, comparable, unified
 from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.scopes import Rows, Scope, Source
+from quorate.sql.typed.scopes import Rows, Scope, Source, computed_once
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sqlcore import folded, quoted
@@ -38,7 +38,7 @@ def compile_origin(origin: nodes.FromItem | nodes.Join, scope: Scope) -> str:
         text, source = _function(origin, origin.origin, scope)
     elif isinstance(origin.origin, nodes.Query):
         rows = Scope(scope.unit, scope.outer).rows(origin.origin)
-        text, source = _derived(f"({rows.text()})", rows.columns, origin.alias or scope.unit.new_alias())
+        text, source = _derived(f"({computed_once(rows.text())})", rows.columns, origin.alias or scope.unit.new_alias())
     else:
         text, source = _table(origin, origin.origin, scope)
     if origin.column_names:
@@ -60,7 +60,9 @@ def _table(item: nodes.FromItem, name: str, scope: Scope) -> tuple[str, Source]:
         if folded(name) in outer.common:
             return _derived(*outer.common[folded(name)], alias)
     relation, text = stored_table(item, scope)
-    return f"{text}{f' AS {quoted(alias)}' * bool(item.alias)} {item.hint}".rstrip(), Source.of(relation, alias, alias)
+    return f"{text}{f' AS {quoted(alias)}' * bool(item.alias or item.schema)} {item.hint}".rstrip(), Source.of(
+        relation, alias, alias
+    )
 
 
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:

@@ -126,6 +126,8 @@ class Catalog:
                 conflict_targets={one.name: listed(one.columns) for one in keys}
                 | {key: one[1] for key, one in nulls.items()},
                 null_targets=dict(nulls.values()),
+                key=tuple(map(folded, table.primary_key)),
+                is_typed=table.is_typed,
             )
         return self._relations.get(name)
 
