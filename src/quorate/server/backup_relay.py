@@ -57,7 +57,7 @@ class BackupRelay:
         links, token = self._links, self.env.rng.getrandbits(62)
         if 0 < links.version_of(node) < _FORMAT:
             raise Unreachable(f"node {node} runs an earlier version")
-        answer = self._waiting[token] = asyncio.get_running_loop().create_future()
+        answer = self._waiting[token] = asyncio.Future[tuple[str, bytes | int]]()
         try:
             is_sent = links.send(node, Kind.BACKUP_REQUEST, _REQUESTS.encode((token, args)))
             while is_sent and links.is_up(node) and not answer.done():
