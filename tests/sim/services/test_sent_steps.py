@@ -139,3 +139,15 @@ def test_its_writes_happen_once_or_are_undone_under_faults(seed):
         (fleet := Fleet(world)).start(serving(film))
         fleet.start(serving(render), 2)
         fleet.run(main, timeout_s=200)
+
+
+def test_its_result_does_not_wait_behind_the_backlog_of_its_workers(fleet):
+    async def main(db):
+        db.workflow_worker(film)
+        db.workflow_worker(render, concurrency=1)
+        for _ in range(4):
+            await db.start(film, Decimal(1), 5)
+        await asyncio.sleep(7)
+        return (await db.workflow_counts(film))["film"]["succeeded"]
+
+    assert fleet.run(main) == 1

@@ -301,7 +301,8 @@ class Records:
             parent, path = info.parent
             name = info.address.workflow
             event = Event("failed" if info.error else "succeeded", path, "child", name, info.result, info.error)
-            self.queue.put_in(tx, Deliver(parent, event))
+            # The few places of a worker for steps must not go to its whole backlog first.
+            self.queue.put_in(tx, Deliver(parent, event), priority=int(name.startswith(STEPS_PREFIX)))
 
 
 def to_info(data: bytes) -> RunInfo:
