@@ -71,10 +71,10 @@ def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is
 
 def keep_mirror(open_: Opener, path: Path, *, replace: bool, is_once: bool) -> None:
     """Update a mirror until the command is stopped. While the cluster is unreachable, the file stays as it is."""
-    from quorate.sql import plain
+    from quorate.sql import mirrors
 
     database = for_copy(open_, must_exist=True)
-    mirror, reported, is_current = plain.Mirror(database, path, replace=replace), set[str](), None
+    mirror, reported, is_current = mirrors.Mirror(database, path, replace=replace), set[str](), None
     handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         while True:

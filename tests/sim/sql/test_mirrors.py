@@ -8,8 +8,8 @@ import apsw
 import pytest
 
 from quorate.client import Connection
+from quorate.sql import mirrors
 from quorate.sql.databases.store import cache_of, store_of
-from quorate.sql.plain import mirror
 from tests.searches import search
 from tests.sim.sql.test_databases import simulated
 
@@ -50,7 +50,7 @@ def mirrored(path):
 
 def updater(path):
     def update(sql):
-        with closing(mirror.Mirror(sql, path)) as one:
+        with closing(mirrors.Mirror(sql, path)) as one:
             one.update()
 
     return update
@@ -65,7 +65,7 @@ def follows_changes(sql, path, seed):
     sql.executescript(
         f"PRAGMA page_size = {[512, 4096, 16384][seed % 3]}; PRAGMA auto_vacuum = {seed % 2}; VACUUM; {TABLES}"
     )
-    with closing(mirror.Mirror(sql, path)) as one:
+    with closing(mirrors.Mirror(sql, path)) as one:
         for _ in range(25):
             for text in rng.choices(CHANGES, k=rng.randint(1, 3)):
                 size, series = rng.choice([1, 300, 3000, 9000]), SERIES.format(rng.randint(1, 20))
@@ -84,7 +84,7 @@ async def test_a_mirror_follows_any_change(bed, db, tmp_path, seed):
 
 @simulated
 async def test_a_mirror_that_ignores_overflow_pages_is_found(bed, db, tmp_path, monkeypatch):
-    monkeypatch.setattr(mirror, "overflow_pages", lambda *_: ())
+    monkeypatch.setattr(mirrors, "overflow_pages", lambda *_: ())
     assert not await bed.in_thread(db, lambda sql: follows_changes(sql, tmp_path / "m", 0))
 
 
@@ -113,7 +113,7 @@ async def test_readers_see_whole_commits_while_versions_expire_and_the_leader_fa
         cache_of(other).__init__()
         bed.cluster.host_of(bed.cluster.leader()).crash()
 
-    def copy_leaf(own, *arguments, original=mirror.Mirror._copy_leaf):
+    def copy_leaf(own, *arguments, original=mirrors.Mirror._copy_leaf):
         original(own, *arguments)
         leaves.append(arguments[1])
         if len(leaves) in (10, 40):
@@ -128,7 +128,7 @@ async def test_readers_see_whole_commits_while_versions_expire_and_the_leader_fa
     await bed.in_thread(db, updater(path))
     before = mirrored(path)
     await bed.query(db, "UPDATE a SET body = replace(body, ' ', '-')")
-    monkeypatch.setattr(mirror.Mirror, "_copy_leaf", copy_leaf)
+    monkeypatch.setattr(mirrors.Mirror, "_copy_leaf", copy_leaf)
     async with bed.client() as other:
         with pytest.raises(MemoryError):
             await bed.in_thread(other, updater(path))

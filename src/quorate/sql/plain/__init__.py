@@ -1,5 +1,1 @@
 """Local files that any SQLite can read: mirrors, and exports of databases whose schema needs our functions."""
-
-from quorate.sql.plain.mirror import Mirror
-
-__all__ = ["Mirror"]
