@@ -231,7 +231,8 @@ class Founding:
             self.learn(hello.origin.admissions)
 
     def _is_admitted_by(self, hello: Hello) -> bool:
-        is_waiting = self._record.origin.has_lost_data and self.cluster_id is None
+        # While the node listens, its parts have not started, and must get no frame.
+        is_waiting = self._record.origin.has_lost_data and self.cluster_id is None and not self._is_listening
         is_named = self._node in hello.origin.admissions and not self._is_known_otherwise(hello)
         return is_waiting and is_named and hello.origin.cluster_id is not None
 

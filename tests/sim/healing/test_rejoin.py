@@ -153,3 +153,19 @@ def test_a_node_learns_an_admission_from_any_peer_before_its_log_has_it():
         bed.wait(0.05)
         assert bed.node(cut).links.admissions == bed.node().links.admissions
         assert bed.node(cut).first.state.applied_index < bed.node().first.state.applied_index
+
+
+def test_a_founder_gets_no_snapshot_while_it_listens_for_later_members():
+    """Its machines have not started then, so the state would be replaced without their knowledge."""
+    with running(3, 1, keyspaces={}, group_count=1, replace_ms=0) as bed:
+        bed.members("SPARE", *bed.addresses(4))
+        bed.host_of(3).crash()
+        bed.wait(2)
+        bed.write(1, 100)
+        bed.wait(1)
+        starts = []
+        bed.on_started = lambda node: starts.append((node.links.peer_directories(), node.first.state.applied_index))
+        bed.wipe(3)
+        bed.until(bed.is_healed, 5)
+        assert starts == [({}, 0)]
+        bed.write(3, 1)

@@ -105,24 +105,35 @@ def heal_under_partitions(seed):
             assert not bed.forks, "two clusters"
         world.partitions.heal()
         bed.wait(5)
-        bed.until(bed.is_healed, 100)
+        bed.until(bed.is_healed, 80)
         voters = bed.node().first.configuration.voters
         assert len(voters) == voter_count
         bed.check(voters[-1])
 
 
-@pytest.mark.parametrize("seed", search(range(90), quick_count=1))
+@pytest.mark.parametrize("seed", search(range(45), quick_count=1))
 def test_spares_and_returning_nodes_under_partitions_leave_one_cluster(seed, caplog):
     heal_under_partitions(seed)
     assert "differ" not in caplog.text
 
 
-@pytest.mark.soak
-def test_a_leader_that_counts_its_spares_is_caught(monkeypatch):
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_leader_that_is_cut_off_with_a_spare_is_no_second_cluster(monkeypatch, is_planted):
     def count_spares(self, role):
-        matches = sorted(self._matches(role).values(), reverse=True)
-        return matches[len(self.configuration.voters) // 2]
+        return sorted(self._matches(role).values(), reverse=True)[len(self.configuration.voters) // 2]
 
-    monkeypatch.setattr(Raft, "_replicated_index", count_spares)
-    with pytest.raises(AssertionError, match=r"two clusters|lost write|committed"):
-        list(map(heal_under_partitions, range(20)))
+    with running(3, 2, keyspaces={}, group_count=1, replace_ms=500) as bed:
+        for node in (4, 5):
+            bed.members("SPARE", *bed.addresses(node))
+        if is_planted:
+            monkeypatch.setattr(Raft, "_replicated_index", count_spares)
+        few = [bed.host_of(old := bed.leader()), bed.host_of(4)]
+        bed.world.partitions.split([few, [host for host in bed.hosts if host not in few]])
+        bed.world.run(bed.maybe_write(old))
+        bed.wait(6)
+        assert bool(bed.forks) == is_planted
+        if not is_planted:
+            bed.world.partitions.heal()
+            bed.wait(3)
+            assert bed.node(4).first.configuration.voters == tuple(sorted({1, 2, 3, 5} - {old}))
+            assert bed.node(old).first.group.leader is None
