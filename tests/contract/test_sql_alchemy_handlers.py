@@ -6,7 +6,7 @@ import queue
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 import quorate.sync
 from quorate.kernel.errors import Refused
@@ -88,6 +88,7 @@ def test_asynchronous_sessions_join_through_other_addresses_of_the_cluster(share
             async def pay(job):
                 async with sessions.begin() as session:
                     session.add(Account(balance=job.payload))
+                await sessions().scalar(sa.select(Account.id))
                 assert job.attempt > 1
 
             await asyncio.gather(*map(payments.result, await payments.put_many(range(3))))
@@ -151,3 +152,22 @@ def test_rows_do_not_commit_with_a_job_that_has_lost_its_advisory_lock(db, sessi
     with pytest.raises(JobFailed, match="no longer held"):
         payments.result(payments.put(None), timeout=60)
     assert balances(sessions) == []
+
+
+def test_a_scoped_session_may_read_after_its_commit_and_serves_the_next_job(db, sessions):
+    session = scoped_session(sessions, scopefunc=int)
+
+    @(payments := db.queue("q", attempts=2, backoff=(0.01, 0.01), keep_results=60)).worker()
+    @exactly_once(session)
+    def pay(job):
+        sessions.kw["bind"].dispose()
+        session.add(account := Account(balance=job.payload))
+        session.commit()
+        return account.balance // (job.attempt - 1)
+
+    assert [payments.result(payments.put(amount), timeout=60) for amount in (1, 2)] == [1, 2]
+    session.scalar(sa.select(Account.id))
+    with pytest.raises(JobFailed, match="already in use"):
+        payments.result(payments.put(3), timeout=60)
+    session.remove()
+    assert balances(sessions) == [1, 2]

@@ -5,9 +5,12 @@ import contextvars
 import functools
 import inspect
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
 
-from sqlalchemy import Engine, NullPool
+from sqlalchemy import Connection, Engine, NullPool, event
+from sqlalchemy.orm import Session
+from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts
@@ -16,8 +19,21 @@ from quorate.sql.databases.joined_sources import joining
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-# For the dialect of each engine that the running function has named: the connections that it has got.
-_joined: Final[contextvars.ContextVar[dict[object, list[Any]] | None]] = contextvars.ContextVar("engines", default=None)
+
+@dataclass
+class _Opened:
+    """What a function has got from one engine."""
+
+    connections: list[Any] = field(default_factory=list)
+    sessions: set[Session] = field(default_factory=set)
+
+
+# By the dialect of each engine that the running function has named.
+_joined: Final[contextvars.ContextVar[dict[object, _Opened] | None]] = contextvars.ContextVar("engines", default=None)
+
+
+def _opened_with(dialect: object) -> _Opened | None:
+    return (_joined.get() or {}).get(dialect) if attempts.uncommitted() else None
 
 
 def _engines_of(source: Any) -> list[Engine]:
@@ -31,27 +47,63 @@ def _engines_of(source: Any) -> list[Engine]:
 
 def _connect(pool: Any) -> Any:
     """Replace `Pool.connect`. The connection of a handler ends with its transaction, so it is not pooled."""
-    opened, attempt = (_joined.get() or {}).get(pool._dialect), attempts.uncommitted()
-    if opened is None or attempt is None:
+    if (opened := _opened_with(pool._dialect)) is None:
         return type(pool).connect(pool)
-    with joining(attempt):
-        opened.append(connection := NullPool(pool._creator, dialect=pool._dialect, _dispatch=pool.dispatch).connect())
+    with joining(attempts.uncommitted()):
+        connection = NullPool(pool._creator, dialect=pool._dialect, _dispatch=pool.dispatch).connect()
+    opened.connections.append(connection)
     return connection
 
 
+def _prepare_pool(engine: Engine) -> None:
+    vars(engine.pool).setdefault("connect", functools.partial(_connect, engine.pool))
+
+
+@event.listens_for(Session, "after_begin")
+def _note_session(session: Session, _transaction: object, connection: Connection) -> None:
+    if opened := _opened_with(connection.dialect):
+        opened.sessions.add(session)
+
+
+def _require_joined(connection: Connection) -> None:
+    if (opened := _opened_with(connection.dialect)) and connection.connection not in opened.connections:
+        connection.connection.rollback()
+        raise UsageError(
+            "this session or connection was already in use before the function began, so it cannot commit exactly "
+            "once; close it after each use"
+        )
+
+
 @contextlib.contextmanager
-def _joining(source: object) -> Iterator[None]:
-    own: dict[object, list[Any]] = {}
+def _joining(source: object, ending: contextlib.ExitStack) -> Iterator[None]:
+    """Join the engines during a block. `ending` gets what may need I/O: to check and close the open sessions."""
+    own: dict[object, _Opened] = {}
     for engine in _engines_of(source):  # only now, because a sessionmaker may be configured after the import
-        vars(engine.pool).setdefault("connect", functools.partial(_connect, engine.pool))
-        own[engine.dialect] = []
+        if not event.contains(engine, "commit", _require_joined):
+            event.listen(engine, "commit", _require_joined)
+            event.listen(getattr(engine, "_proxied", engine), "engine_disposed", _prepare_pool)
+        _prepare_pool(engine)
+        own[engine.dialect] = _Opened()
     token = _joined.set(own | (_joined.get() or {}))
     try:
         yield
     finally:
         _joined.reset(token)
-    if any(one.dbapi_connection is not None for opened in own.values() for one in opened):
-        raise UsageError("the function has left a transaction open; commit or close each session before it returns")
+        for session in {one for opened in own.values() for one in opened.sessions if one.in_transaction()}:
+            ending.callback(session.close)  # a scoped one would take its connection to the next job
+    for dialect, opened in own.items():
+        ending.callback(_require_no_changes, dialect, opened)
+
+
+def _require_no_changes(dialect: Any, opened: _Opened) -> None:
+    connections = [one.dbapi_connection for one in opened.connections if one.dbapi_connection is not None]
+    has_written = any(one.run(_has_written) if dialect.is_async else _has_written(one) for one in connections)
+    if has_written or any(one.new or one.dirty or one.deleted for one in opened.sessions):
+        raise UsageError("the function has left a transaction open; commit or roll back its changes before it returns")
+
+
+def _has_written(connection: Any) -> bool:
+    return connection._share is not None and connection._share.index is not None
 
 
 def exactly_once(source: object) -> Callable[[F], F]:
@@ -67,12 +119,16 @@ def exactly_once(source: object) -> Callable[[F], F]:
 
     def decorate(function: F) -> F:
         def call(*args: object, **options: object) -> object:
-            with _joining(source):
+            with contextlib.ExitStack() as ending, _joining(source, ending):
                 return function(*args, **options)
 
         async def call_async(*args: object, **options: object) -> object:
-            with _joining(source):
-                return await function(*args, **options)
+            ending = contextlib.ExitStack()
+            try:
+                with _joining(source, ending):
+                    return await function(*args, **options)
+            finally:
+                await greenlet_spawn(ending.close)
 
         return cast("F", functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call))
 
