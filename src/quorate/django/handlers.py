@@ -7,6 +7,7 @@ Django's commit there only keeps the rows for the worker, so the functions of `o
 import contextlib
 import contextvars
 import functools
+import inspect
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, TypeVar
@@ -14,6 +15,7 @@ from typing import Any, Final, TypeVar
 from django.db import close_old_connections, connections, transaction
 
 from quorate.django.base import DatabaseWrapper
+from quorate.kernel.errors import UsageError
 from quorate.services import attempts
 from quorate.sql import _joined_sources
 
@@ -26,7 +28,14 @@ _handler: Final[contextvars.ContextVar[tuple[Sequence[Any], contextlib.ExitStack
     "quorate_atomic_handler", default=None
 )
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
-_OWN_STATE: Final = ("connection", "autocommit", "close_at", "errors_occurred", "closed_in_transaction")
+_OWN_STATE: Final = (
+    "connection",
+    "autocommit",
+    "close_at",
+    "errors_occurred",
+    "closed_in_transaction",
+    "needs_rollback",
+)
 
 
 def joining(function: Callable[..., T], blocks: Sequence[Any]) -> Callable[..., T]:
@@ -37,7 +46,12 @@ def joining(function: Callable[..., T], blocks: Sequence[Any]) -> Callable[..., 
     def call(*args: object, **options: object) -> T:
         with contextlib.ExitStack() as ending:
             ending.callback(_handler.reset, _handler.set((blocks, ending)))
-            return function(*args, **options)
+            result = function(*args, **options)
+        wrappers = (transaction.get_connection(block.using) for block in blocks)
+        if inspect.iscoroutine(result) and any(isinstance(one, DatabaseWrapper) for one in wrappers):
+            result.close()
+            raise UsageError("`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it")
+        return result
 
     return call
 
@@ -50,7 +64,7 @@ def _entered(block: Any) -> Iterator[None]:
         is_outermost = (
             isinstance(wrapper, DatabaseWrapper) and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
         )
-        if handler and attempt and block in handler[0] and is_outermost:
+        if handler and attempt and block in handler[0] and is_outermost and not wrapper._is_joined:
             try:
                 joined.enter_context(_connection_on(attempt, wrapper))
                 ending = handler[1]
@@ -58,11 +72,8 @@ def _entered(block: Any) -> Iterator[None]:
                 _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
         with block:
             yield
-        if ending is not None:
+        if ending is not None and not wrapper.closed_in_transaction:
             # What other decorators write or enqueue from now on may depend on these rows, so it commits with them.
-            rest = transaction.atomic(block.using)
-            rest._from_testcase = True  # allows durable blocks inside it
-            joined.enter_context(rest)
             ending.push(joined.pop_all())
 
 
@@ -78,9 +89,18 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
         if hooks:
             attempt.tx._after_commit += (functools.partial(_run_hooks, wrapper.alias, hooks),)
 
+    def on_commit(*args: object, **options: object) -> None:
+        with contextlib.nullcontext() if wrapper.in_atomic_block else transaction.atomic(wrapper.alias):
+            type(wrapper).on_commit(wrapper, *args, **options)
+
+    def close() -> None:
+        if wrapper.in_atomic_block:  # otherwise the next query would leave the handler's transaction
+            type(wrapper).close(wrapper)
+
+    replaced = {"run_and_clear_commit_hooks": pass_on_hooks, "on_commit": on_commit, "close": close, "_is_joined": True}
     own = {name: getattr(wrapper, name) for name in _OWN_STATE}
     name = (wrapper, wrapper.settings_dict["NAME"])  # `connect` also prepares the wrapper, of which each thread has one
-    wrapper.run_and_clear_commit_hooks = pass_on_hooks
+    vars(wrapper).update(replaced)
     try:
         with _joined_sources.joining(attempt), wrapper.wrap_database_errors:
             if kept := _joined_sources.reuse(attempt, name):
@@ -96,7 +116,9 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
             if connection.in_transaction:  # it was closed inside the block, which must undo its rows
                 connection.rollback()
     finally:
-        del wrapper.run_and_clear_commit_hooks
+        for attribute in replaced:
+            delattr(wrapper, attribute)
+        wrapper._forget_tasks()
         vars(wrapper).update(own)
 
 

@@ -79,6 +79,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     ops_class = _Operations
     SchemaEditorClass = DatabaseSchemaEditor
     transaction_mode: str | None
+    _is_joined = False  # whether its connection is on the transaction of a handler
     # A block that begins by reading could not write once another one has committed. So blocks take turns.
     _default_transaction_mode: str | None = "IMMEDIATE"
 

@@ -54,7 +54,8 @@ def _open_transactions() -> list[Any]:
     found = [
         one
         for one in connections.all(initialized_only=True)
-        if one.in_atomic_block or (isinstance(one, DatabaseWrapper) and one.connection and not one.autocommit)
+        if one.in_atomic_block
+        or (isinstance(one, DatabaseWrapper) and one.connection and (one._is_joined or not one.autocommit))
     ]
     return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
 

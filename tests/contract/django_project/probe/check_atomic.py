@@ -4,13 +4,14 @@ import functools
 import queue
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from unittest import mock
 
-from django.db import connection, connections, transaction
+from django.db import IntegrityError, close_old_connections, connection, connections, transaction
 from django.db.models import F
 from django.test import TransactionTestCase
+from django.utils import timezone
 
 from probe import tasks
 from probe.check_tasks import finished, queue_of, working
@@ -67,6 +68,36 @@ def fill(count):
     assert count >= 0
     connection.connection.use_count = getattr(connection.connection, "use_count", 0) + 1
     return connection.connection.use_count, Row.objects.count()
+
+
+def auditing(function):
+    @functools.wraps(function)
+    def call(divisor):
+        row = function(1)
+        close_old_connections()
+        function(2)
+        Row.objects.create(value=3)
+        tasks.add_row.using(run_after=timezone.now() + timedelta(days=1)).enqueue(4)
+        transaction.on_commit(lambda: SEEN.put(values()))
+        with contextlib.suppress(IntegrityError):
+            Row.objects.create(id=row.id)
+        connections.close_all()
+        return 1 / divisor
+
+    return call
+
+
+@base.task
+@auditing
+@transaction.atomic(durable=True)
+def audited(value):
+    return Row.objects.create(value=value)
+
+
+@base.task
+@transaction.atomic
+async def unprotected():
+    await Row.objects.acreate()
 
 
 @base.task
@@ -130,8 +161,8 @@ class Atomic(TransactionTestCase):
                 assert error.lower() in finished(pay.enqueue(code)).errors[0].traceback.lower()
             for code in ("transaction.set_rollback(True)", "connection.close()"):
                 assert finished(pay.enqueue(code)).status == "SUCCESSFUL"
-        with options(TIMEOUT=0.05), working():
-            assert finished(pay.enqueue("time.sleep(0.3)")).errors[0].exception_class is TimeoutError
+        with options(TIMEOUT=1), working():
+            assert finished(pay.enqueue("time.sleep(1.3)")).errors[0].exception_class is TimeoutError
         assert values() == [-1]
 
     def test_a_task_that_has_just_begun_has_its_start(self):
@@ -148,6 +179,22 @@ class Atomic(TransactionTestCase):
                 results.append(finished(fill.enqueue(count)))
         assert results.pop(4).status == "FAILED"
         assert [one.return_value for one in results] == [[1, 2], [2, 3], [3, 604], [4, 606], [1, 609]]
+
+    def test_an_outer_decorator_may_catch_errors_and_close_connections(self):
+        with working():
+            assert [finished(audited.enqueue(divisor)).status for divisor in (0, 1)] == ["FAILED", "SUCCESSFUL"]
+        assert (SEEN.get_nowait(), queue_of().counts().delayed) == ([1, 2, 3], 1)
+
+    def test_a_task_that_closes_its_connection_does_not_harm_the_next_one(self):
+        one_thread = mock.patch("quorate.services.running._threads", return_value=ThreadPoolExecutor(1))
+        with mock.patch.dict(connections.settings["default"], CONN_MAX_AGE=None), one_thread, working():
+            for task, given in [(tasks.add_row, 5), (pay, "connection.close()"), (tasks.add_row, 6)]:
+                finished(task.enqueue(given))
+        assert values() == [5, 6]
+
+    def test_an_async_def_is_refused(self):
+        with working():
+            assert finished(unprotected.enqueue()).errors[0].exception_class is UsageError
 
     def test_other_blocks_commit_at_their_end(self):
         with working():
