@@ -14,7 +14,7 @@ from tests.contract.test_worker_command import Command
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SHOP = """
-import asyncio, contextlib, multiprocessing, os, re, signal, subprocess, threading, time
+import asyncio, contextlib, multiprocessing, os, re, signal, subprocess, sys, threading, time
 import quorate
 from quorate.services import step, workflow
 
@@ -58,8 +58,15 @@ async def meet(job):
 async def hang_in_thread():
     await asyncio.to_thread(hang)
 
+async def persist(job=None):
+    while True:
+        with contextlib.suppress(BaseException):
+            await asyncio.sleep(600)
+
+app.queue("deaf", attempts=1, keep_results="1h").worker(timeout=0.5)(persist)
 on_gpu = step(workers="gpu")(lambda: 1)
 STEPS = [step(attempts=1, timeout=timeout)(one) for timeout in (0.5, 600) for one in (hang, hang_in_thread)]
+STEPS.append(step(attempts=1, timeout=0.5)(persist))
 
 @workflow
 async def stuck(number: int):
@@ -95,6 +102,8 @@ def test_hung_functions_fail_with_their_stacks_after_the_others_have_finished(st
         for queue, code in [(plain, "wait()"), (plain, "hang()"), (timed, "hang()")]:
             queue.put_in(tx, code)
         runs = [db.start_in(tx, stuck, number) for number in range(4)]
+        db.queue("deaf").put_in(tx, None)
+        deaf = db.start_in(tx, stuck, 4)
     for _ in range(6):
         command.until("hanging")
     command.until("is replaced, because a function hangs")
@@ -114,6 +123,9 @@ def test_hung_functions_fail_with_their_stacks_after_the_others_have_finished(st
     assert [run.status() for run in runs] == ["failed", "failed", "cancelled", "cancelled"]
     assert all(" in hang" in run.steps()[0].error.message for run in runs)
     assert plain.job(2) is None
+    with pytest.raises(JobFailed, match=r"(?s)timeout of 0.5 s; it hung at .* in persist"):
+        db.queue("deaf").result(1, timeout=60)
+    assert " in persist" in deaf.steps()[0].error.message
 
 
 @pytest.mark.soak
@@ -139,6 +151,9 @@ def test_children_are_separate_from_their_worker_and_end_with_it(start):
     plain, meeting = db.queue("plain"), db.queue("async")
     assert {meeting.result(one, timeout=90) for one in meeting.put_many(range(50))} == set(range(50))
     ids = {plain.result(plain.put(f"fork({method!r})"), timeout=60) for method in ("fork", "spawn")}
+    for end, status in {"sys.exit(3)": 3, "sys.exit('why')": 1, "True": 0}.items():
+        code = f"assert os.waitpid(pid, 0)[1] >> 8 == {status} if (pid := os.fork()) else {end}"
+        ids.add(plain.result(plain.put(code), timeout=60))
     plain.put("os.fork() or time.sleep(600); wait()")
     assert (ids, db.get("children")) == ({int(command.until("waiting in").split()[-1])}, b"2")
     command.process.send_signal(signal.SIGSTOP)

@@ -1,11 +1,15 @@
 """The running attempt of a job, step or event, as an ORM and the process of `quorate worker` see it."""
 
 import asyncio
+import contextlib
 import contextvars
 import importlib
 import math
+import os
+import sys
 import threading
-from collections.abc import Callable
+import traceback
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeVar
 
 from quorate.client import Transaction, fork_count
@@ -36,6 +40,8 @@ class WorkAttempt:
     # Where it hung, to be appended to its error. An overseer sets it before it cancels `waits`.
     hang = ""
     is_open = False
+    overseer: Overseer | None = None
+    coroutine: "DroppableCoroutine | None" = None
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Any) -> None:
         self.loop = loop
@@ -50,9 +56,17 @@ class WorkAttempt:
         """Call a function, and count the calling thread as one of the attempt meanwhile."""
         self.thread_ids[own := threading.get_ident()] = None
         try:
-            return function(*args)
+            with ForkBoundary():
+                return function(*args)
         finally:
             self.thread_ids.pop(own, None)
+
+    def droppable(self, call: Awaitable[T]) -> Awaitable[T]:
+        """Return the call of its function in a form that an overseer can give up."""
+        if self.overseer is None or not asyncio.iscoroutine(call):
+            return call
+        self.coroutine = DroppableCoroutine(call)
+        return self.coroutine
 
     def note_wait(self, future: asyncio.Future[Any]) -> None:
         """Keep a future in `waits` until it is done."""
@@ -68,6 +82,55 @@ class WorkAttempt:
         """The transaction that commits with the acknowledgement."""
         tx: Transaction = getattr(self.work.tx, "_inner", self.work.tx)
         return tx
+
+
+class DroppableCoroutine:
+    """Behaves like a coroutine, but can leave one that catches every cancellation."""
+
+    def __init__(self, inner: Any) -> None:
+        self._inner, self._task, self._is_dropped = inner, asyncio.current_task(), False
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def __await__(self) -> Any:
+        return self
+
+    def __next__(self) -> Any:
+        return self._inner.send(None)
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an error in the coroutine; after `drop`, in its caller."""
+        if not (self._is_dropped and self._task):
+            return self._inner.throw(*error)
+        self._task.uncancel()  # so that it counts as the cancellation that was ignored
+        raise asyncio.CancelledError
+
+    def drop(self) -> None:
+        """Never continue the coroutine, and cancel its caller."""
+        if self._task and self._inner.cr_frame is not None:
+            _dropped.append(self._inner)
+            self._is_dropped = self._task.cancel()
+
+
+_dropped: Final[list[object]] = []  # the garbage collector would continue them, with GeneratorExit
+
+
+class ForkBoundary:
+    """A block whose end ends a child of fork(), as the end of a program would. It must not continue as the worker."""
+
+    def __enter__(self) -> None:
+        self._fork_count = fork_count()
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if self._fork_count == fork_count():
+            return
+        status = error.code if isinstance(error, SystemExit) else error
+        with contextlib.suppress(Exception):
+            if not isinstance(status, int | None):
+                traceback.print_exception(error)
+            sys.stdout.flush()
+        os._exit(status if isinstance(status, int) else int(status is not None))
 
 
 latest: Final[contextvars.ContextVar[WorkAttempt | None]] = contextvars.ContextVar("attempt", default=None)

@@ -60,7 +60,7 @@ class ExecutorCalls(WorkAttempt):
             if self._ends and kind is not GeneratorExit:
                 await self._close(kind)
         finally:
-            self.work = self._own_pool = None  # a job and its attempt would refer to each other
+            self.work = self._own_pool = self.coroutine = None  # a job and its attempt would refer to each other
             if self.overseer is not None:
                 self.overseer.on_end(self)
         if error is not None:

@@ -19,7 +19,7 @@ import traceback
 from collections.abc import Callable
 from itertools import takewhile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from quorate.api.apps.supervisor import KILL_AFTER_S, WorkerOptions
 from quorate.runtime import kill_children, process_usage
@@ -115,6 +115,8 @@ class Overseer:
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), ctypes.py_object(SystemExit))
             for wait in list(attempt.waits):
                 wait.cancel()
+            if attempt.coroutine is not None:
+                attempt.loop.call_later(_LOOK_S, attempt.coroutine.drop)
         kill_children()
 
 
@@ -124,11 +126,17 @@ def _memory_bytes() -> float:
 
 
 def _describe(attempt: attempts.WorkAttempt) -> str:
-    """Return the stack of its first thread. The last call comes first, because stored errors are cut at their end."""
-    frames = sys._current_frames()
-    if not (frame := next(filter(None, map(frames.get, list(attempt.thread_ids))), None)):
-        return "; it did not end"
-    own = takewhile(lambda pair: pair[0].f_code is not attempts.WorkAttempt.call.__code__, traceback.walk_stack(frame))
-    stack = traceback.StackSummary.extract(own, limit=_FRAME_COUNT_MAX)
+    """Return the stack of its first thread or its coroutine, from the last call: stored errors are cut at their end."""
+    frames, own = sys._current_frames(), list[Any]()
+    if frame := next(filter(None, map(frames.get, list(attempt.thread_ids))), None):
+        own += takewhile(
+            lambda pair: pair[0].f_code is not attempts.WorkAttempt.call.__code__, traceback.walk_stack(frame)
+        )
+    waiting: Any = None if frame else attempt.coroutine
+    while awaiting := getattr(waiting, "cr_frame", None):
+        own.insert(0, (awaiting, awaiting.f_lineno))
+        waiting = waiting.cr_await
+    if not (stack := traceback.StackSummary.extract(iter(own), limit=_FRAME_COUNT_MAX)):
+        return "; it hung in a built-in function that it gave to a thread" if frame else "; it did not end"
     places = [f"\n  {Path(*Path(one.filename).parts[-2:])}:{one.lineno} in {one.name}" for one in stack]
-    return f"; it hung at `{stack[0].line if stack else ''}`, most recent call first:{''.join(places)}"
+    return f"; it hung at `{stack[0].line}`, most recent call first:{''.join(places)}"

@@ -143,7 +143,8 @@ class _Attempt:
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
-        value = attempts.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
+        with attempts.ForkBoundary():
+            value = attempts.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
         progress.value = objects.encode_large(to_plain(task, RESULT, value, progress.exact), "the result")
 
     def _fail_after(self, error: BaseException) -> None:

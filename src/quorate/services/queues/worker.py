@@ -484,7 +484,7 @@ class _Shift:
         too_late = f"the job took longer than its timeout of {timeout_s:g} s"
         try:
             async with asyncio.timeout(timeout_s) as limit, calls:
-                result = await self._worker.handler(job)
+                result = await calls.droppable(self._worker.handler(job))
         except TimeoutError as cause:
             if limit.expired():
                 raise TimeoutError(too_late + calls.hang) from cause

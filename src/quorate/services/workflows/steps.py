@@ -129,7 +129,7 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.
             async with pulse.limit(step, None if own is tx else tx.leave), calls:
                 try:
-                    result = await run_function(with_atomic_rows(step.function), *args, **options)
+                    result = await calls.droppable(run_function(with_atomic_rows(step.function), *args, **options))
                 except Exception:
                     watched.require_awaited()  # it is the likely cause
                     raise
