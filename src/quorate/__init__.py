@@ -17,7 +17,7 @@ if sys.flags.optimize:  # assertions check invariants in production too
 if TYPE_CHECKING:
     from quorate.api import App, connect, create_backup, join, restore_backup, save_backup
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
-    from quorate.client import ClosedError, SessionForgotten, move_keys, transactional
+    from quorate.client import ClosedError, SessionForgotten, WrongSettings, move_keys, transactional
     from quorate.kernel.errors import (
         BadPayload,
         ConfigError,
@@ -113,6 +113,7 @@ __all__ = [
     "Undo",
     "Unreachable",
     "UsageError",
+    "WrongSettings",
     "WrongType",
     "__version__",
     "connect",
@@ -129,7 +130,7 @@ __all__ = [
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
     "api": ("App", "connect", "create_backup", "join", "open", "restore_backup", "save_backup"),
-    "client": ("ClosedError", "SessionForgotten", "move_keys", "transactional"),
+    "client": ("ClosedError", "SessionForgotten", "WrongSettings", "move_keys", "transactional"),
     "resilience": ("Rejected",),
     "services": (
         "CallCycle",

@@ -44,6 +44,7 @@ from quorate import (
     Undo,
     Unreachable,
     UsageError,
+    WrongSettings,
     WrongType,
     transactional,
 )
@@ -105,6 +106,7 @@ __all__ = [
     "Undo",
     "Unreachable",
     "UsageError",
+    "WrongSettings",
     "WrongType",
     "connect",
     "create_backup",

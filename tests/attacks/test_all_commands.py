@@ -11,7 +11,7 @@ from quorate.store.state.space import Space
 DECISIVE = {"read", "write", "admin", "monitor", "connection", "pubsub", "scripting", "transaction"}
 # They access no data and change nothing; the last ones only reply that they are not supported.
 HARMLESS = """acl acl|cat acl|genpass acl|whoami quorate.keyspaces quorate.level quorate.status quorate.trace
-    bgrewriteaof bgsave debug failover monitor psync replicaof save shutdown slaveof sync"""
+    quorate.probe bgrewriteaof bgsave debug failover monitor psync replicaof save shutdown slaveof sync"""
 WORDS = "own own own read blind other 0 1 1 -1 2 * LEFT MIN GET STORE BY STREAMS USAGE ENCODING AND REPLACE - +"
 
 
@@ -51,7 +51,7 @@ def test_a_user_without_rules_may_only_connect(secured):
                     eve.error = ""
                     await eve("", *call)
                     allowed += [] if "no permissions" in eve.error else [name.removeprefix("quorate.")]
-        assert set(allowed) <= {"acl|whoami", "keyspaces", "level", "status", "trace", "unwatch"}
+        assert set(allowed) <= {"acl|whoami", "keyspaces", "level", "probe", "status", "trace", "unwatch"}
 
 
 def test_allowed_calls_touch_only_allowed_keys(monkeypatch):

@@ -11,6 +11,7 @@ import pytest
 
 from quorate.api import range_backup, restore_backup, save_backup
 from quorate.api.backups import founding
+from quorate.api.backups.progress import Progress
 from quorate.kernel import LogIndex
 from quorate.kernel.errors import Refused, WrongType
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
@@ -336,7 +337,11 @@ async def test_restored_heads_are_committed_after_their_pages(bed: Bed, way: str
     pairs = [(key, stored) async for key, _, stored in shop.stored_rows(None, await shop.now())]
     await range_backup.write_rows(shop, [(key, 0, None) for key, _ in pairs])
 
-    await (founding._fill_ranges(bed.db, "shop", pairs) if way == "new cluster" else restore_backup(shop, files))
+    await (
+        founding._fill_ranges(bed.db, "shop", pairs, Progress())
+        if way == "new cluster"
+        else restore_backup(shop, files)
+    )
 
     assert await ask("LRANGE s:a 0 -1") == expected
     times = {key: time async for key, time, _ in shop.stored_rows(None, await shop.now())}
