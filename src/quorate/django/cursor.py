@@ -16,8 +16,10 @@ from quorate.sql import _frameworks, _typed, dbapi
 
 _GENERATORS: Final = frozenset([compiler.__name__, BaseDatabaseSchemaEditor.__module__])
 _CALLER_COUNT_MAX: Final = 24
-_PLACEHOLDER: Final = re.compile(r"%(?:[%s]|\((.*?)\)s)")
-_QUESTION_MARK: Final = re.compile(r"""(?:\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/)|(\?)""", re.DOTALL)
+_PLACEHOLDER: Final = re.compile(r"%(?:[%s]|\(([^()]*)\)s)")
+_QUESTION_MARK: Final = re.compile(
+    r"""(?:\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?(?:\*/|\Z))|(\?)""", re.DOTALL
+)
 # It works on PostgreSQL, because psycopg writes the number between the quotes.
 _IN_INTERVAL: Final = re.compile(r"\bINTERVAL\s*'(%(?:\(\w+\))?s)( ?\w+)'", re.IGNORECASE)
 _WITHOUT_PARAMETERS: Final = frozenset(["create", "alter", "drop", "comment", "set", "pragma"])

@@ -31,7 +31,7 @@ def _level_of(setting: object) -> str:
 def _server_settings(text: str) -> dict[str, Any]:
     """Translate `options`, such as "-c statement_timeout=5000"."""
     found = {}
-    for setting in filter(None, re.split(r"(?:^|\s+)(?:-c\s*|--)", text.strip())):
+    for setting in filter(None, re.split(r"(?:^| )(?:-c ?|--)", " ".join(text.split()))):
         name, _, value = setting.partition("=")
         if name in _TIMEOUTS:
             if value != "0":

@@ -13,11 +13,10 @@ from typing import Final, TypeAlias
 Notation: TypeAlias = Callable[[str], str | None]
 
 _GAPS: Final = " \xa0\u202f\u2009'’"
+_EXPONENT: Final = r"([eE][-+]?\d{1,3})?"
 _NUMBERS: Final = {
-    point: re.compile(
-        rf"([-+]?)([1-9]\d{{0,2}}(?:[{group}{_GAPS}]\d{{3}})+|\d*)(?:[{point}](\d+))?([eE][-+]?\d{{1,3}})?", re.ASCII
-    )
-    for point, group in (".,", ",.")
+    ".": re.compile(rf"\A([-+]?)([1-9]\d{{0,2}}(?:[,{_GAPS}]\d{{3}})+|\d*)(?:\.(\d+))?{_EXPONENT}", re.ASCII),
+    ",": re.compile(rf"\A([-+]?)([1-9]\d{{0,2}}(?:[.{_GAPS}]\d{{3}})+|\d*)(?:,(\d+))?{_EXPONENT}", re.ASCII),
 }
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}))?)?\s?([ap]m)?\s?(z|[-+]\d\d(?::?\d\d)?)?")
 _DATE: Final = re.compile(r"(\d{1,4})([-./]) ?(\d\d?)\2 ?(\d{1,4})(?:(?:t|,? +)(.+))?")

@@ -29,7 +29,7 @@ _DECLARATIONS: Final = {
     "text": "text",
 }
 # Postal codes, telephone numbers, and what has more digits than a float.
-_IS_CODE: Final = re.compile(r"(?:0\d|\+)[\d ]*$|(?=[^:]*$)(?:\D*\d){16}").match
+_IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A(?=[^:]*$)(?:\D*\d){16}").match
 
 
 def _separator(start: list[str]) -> str:

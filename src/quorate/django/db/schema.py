@@ -134,8 +134,10 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
 
 def _ends_index(old: Any, new: Any, text: str) -> bool:
     """Return whether a field gives up an index. As on PostgreSQL, the name of that index does not matter."""
-    found = re.fullmatch(rf'CREATE (UNIQUE )?INDEX [^(]+\("?{re.escape(new.column)}"?\)', text)
-    return bool(found and (old.unique and not new.unique if found[1] else old.db_index and not new.db_index))
+    found = re.fullmatch(r'CREATE (UNIQUE )?INDEX [^(]+\("?([^"]+)"?\)', text)
+    if found is None or found[2] != new.column:
+        return False
+    return bool(old.unique and not new.unique if found[1] else old.db_index and not new.db_index)
 
 
 def _with_equal_nulls(fields: Any, expressions: Any) -> Any:

@@ -20,7 +20,7 @@ LONG_TEXT: Final = 2 * _BOUND_COUNT
 _LITERAL_LENGTH_MAX: Final = 4_096
 _BOUND_COUNT_MAX: Final = 32_766
 _PLACEHOLDER: Final = re.compile(
-    r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|\Z)"""
+    r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)"""
     r"|(\?[0-9]*|(?:[:@]|(?<![\w$])\$)[\w$\x80-\U0010ffff]+)",
     re.DOTALL,
 )

@@ -17,7 +17,7 @@ INTEGERS: Final = ("int2", "int4", "int8")
 _NOT_TEXTS: Final = frozenset([*INTEGERS, "bool", "float4", "float8", "bytea"])
 NATIVE: Final = _NOT_TEXTS | {TEXT.name, UNKNOWN.name, DYNAMIC.name}
 """The types whose values mean to SQLite what they mean to PostgreSQL."""
-_IS_INTEGER: Final = re.compile(r"[(-]*\d+\)*").fullmatch
+_IS_INTEGER: Final = re.compile(r"\A[(-]*\d+\)*").fullmatch
 
 template_of: Final = lru_cache(4096)(library.cast_template)
 
