@@ -135,7 +135,8 @@ async def _serve(node: Node, duty: BackupDuty, reader: asyncio.StreamReader, wri
 
     while True:
         try:
-            message = await asyncio.wait_for(next_message(reader), _SILENCE_S_MAX)
+            async with asyncio.timeout(_SILENCE_S_MAX):  # `wait_for` can lose a cancellation in Python 3.11
+                message = await next_message(reader)
         except TimeoutError:
             raise Stopped(f"the repository has not answered for {_SILENCE_S_MAX} s") from None
         match message:
