@@ -309,7 +309,7 @@ def test_members_come_and_go_with_their_ranges(make_cluster: Any, quorate_comman
     node = cluster.add_node(4)
     node.start()
     cluster.wait(lambda: node.text().count("is up"), "node 4")
-    with client(node, 3) as carts, pytest.raises(redis.ResponseError, match="does not know yet"):
+    with client(node, 3) as carts, pytest.raises(redis.ResponseError, match="has not been added yet"):
         carts.get("k1")
     added = quorate_command("members", "--at", at, "add", 4, node.peer, node.redis)
     assert added.returncode == 0, added.stderr

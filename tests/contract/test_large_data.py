@@ -84,6 +84,7 @@ class Node:
 def size(request):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("QUORATE_ADMIN_PASSWORD", ADMIN_PASSWORD)
+        patch.setattr("quorate.store.limits.LONG_ELEMENT_COUNT_MAX", 0)  # no tool may need a command in slices
         if request.param is SMALL:
             patch.setitem(Limits.__init__.__kwdefaults__, "command_element_count_max", LOW_COST_MAX)
         yield request.param
