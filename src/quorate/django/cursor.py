@@ -3,9 +3,11 @@
 import math
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, tzinfo
 from decimal import Decimal
+from itertools import count
+from operator import itemgetter
 from typing import Any, Final, Self
 
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -22,6 +24,10 @@ _QUESTION_MARK: Final = re.compile(
 )
 # It works on PostgreSQL, because psycopg writes the number between the quotes.
 _IN_INTERVAL: Final = re.compile(r"\bINTERVAL\s*'(%(?:\(\w+\))?s)( ?\w+)'", re.IGNORECASE)
+# For the same reason, a number there is the position of a column.
+_MAY_HAVE_POSITION: Final = re.compile(
+    r"\b(?:ORDER|GROUP)\s+BY\s(?:(?:[^()]|\([^()]*\)){0,1000}?,)?\s*%[s(]", re.IGNORECASE
+).search
 _WITHOUT_PARAMETERS: Final = frozenset(["create", "alter", "drop", "comment", "set", "pragma"])
 # What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.
 _EXTENSION_QUERY: Final = "SELECT 1 FROM pg_extension WHERE extname = %s"
@@ -79,6 +85,20 @@ class OrmCursor(dbapi.Cursor):
 
     # The last statement and its parameters, as Django gave them.
     last: tuple[str, Any] | None = None
+    # It advances with each row of a raw query.
+    _numbers: Iterator[int] | None = None
+
+    @property
+    def rowcount(self) -> int:
+        """The number of changed rows, or of those that a raw query has found. For the latter, it reads them all."""
+        if self._numbers is not None and not self._closed:
+            row_factory, self.row_factory = self.row_factory, None
+            try:
+                self._rows = iter(self.fetchall())
+            finally:
+                self.row_factory = row_factory
+            self._next_row, self._rowcount, self._numbers = next(self._rows, None), next(self._numbers), None
+        return super().rowcount
 
     @property
     def closed(self) -> bool:
@@ -100,7 +120,7 @@ class OrmCursor(dbapi.Cursor):
             and _frameworks.needs_transaction(query)
         ):
             connection._begin_for_caller("BEGIN")
-        self.last = query, params
+        self.last, self._numbers = (query, params), None
         if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
             query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
         is_generated, verb = _is_from_orm(), next(_typed.words_of(query), "")
@@ -108,17 +128,22 @@ class OrmCursor(dbapi.Cursor):
             params is not None
             and "%" in query
             and not is_generated
-            and (verb in _WITHOUT_PARAMETERS or _is_script(query))
+            and (verb in _WITHOUT_PARAMETERS or _is_script(query) or _MAY_HAVE_POSITION(query))
         ):
             query, params = with_values(query, params), None
         if params is not None:
             query, names = _with_question_marks(query, has_operators=is_generated or "%s" in query)
             if isinstance(params := _in_order(params, names), list | tuple) and verb != "insert":
                 params = [_as_written(one) if isinstance(one, (float, Decimal)) else one for one in params]
-        return super().execute(_typed.Generated(query) if is_generated else query, params or ())
+        super().execute(_typed.Generated(query) if is_generated else query, params or ())
+        if not is_generated and self._columns and self._rowcount < 0:
+            self._numbers = count(int(self._next_row is not None))
+            self._rows = map(itemgetter(0), zip(self._rows, self._numbers, strict=False))
+        return self
 
     def executemany(self, query: str, param_list: Iterable[Any]) -> Self:
         """Run a statement for each item."""
+        self._numbers = None
         query, names = _with_question_marks(query, has_operators="%s" in query)
         return super().executemany(query, (_in_order(params, names) for params in param_list))
 

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from quorate.sql.dbapi.statements import Columns
 from quorate.sqlcore import temporary_failure
@@ -21,11 +21,23 @@ _CACHED_COUNT = 1024
 _SPOOL_MEMORY_BYTES = 4 << 20
 
 
+class _Described(NamedTuple):
+    """A column of a result, with the attributes that psycopg has."""
+
+    name: str
+    type_code: Any
+    display_size: None = None
+    internal_size: None = None
+    precision: None = None
+    scale: None = None
+    null_ok: None = None
+
+
 @lru_cache(_CACHED_COUNT)
 def described(columns: Columns, detect_types: int, *, is_typed: bool = False) -> Description:
     """Return the `description` of a cursor. That of a typed connection has the names of the types."""
     if is_typed:
-        return tuple((name, kind, None, None, None, None, None) for name, kind in columns)
+        return tuple(_Described(name, kind) for name, kind in columns)
     names = [name for name, _ in columns]
     if detect_types & sqlite3.PARSE_COLNAMES:
         names = [name.partition("[")[0].removesuffix(" ") if "[" in name else name for name in names]

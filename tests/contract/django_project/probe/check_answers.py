@@ -37,6 +37,16 @@ class Answers(Migrating):
         found = items.raw("SELECT * FROM shop_item WHERE id IN (%(n)s, %(n)s + 5)", {"n": 2, "other": object()})
         self.assertEqual([one.name for one in found], ["it's", "a;b"])
 
+    def test_a_raw_query_has_a_row_count_and_named_columns(self):
+        text = "SELECT n FROM generate_series(1, %s) n ORDER BY abs(n - n), %s DESC"
+        with connection.cursor() as cursor:
+            cursor.execute(text, [3, 1])
+            self.assertEqual([one.name for one in cursor.description], ["n"])
+            found = [cursor.fetchone(), cursor.rowcount, cursor.fetchall(), cursor.rowcount]
+            self.assertEqual(found, [(3,), 3, [(2,), (1,)], 3])
+            cursor.execute(text, [0, 1])
+            self.assertEqual(cursor.rowcount, 0)
+
     def test_without_use_tz_times_are_local_and_stored_as_instants(self):
         items = self.create(at=models.DateTimeField())
         with override_settings(USE_TZ=False, TIME_ZONE="Europe/Berlin"):
