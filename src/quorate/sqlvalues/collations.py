@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from quorate.sqlvalues.decimals import EXACT
 from quorate.sqlvalues.dictionary import compare_texts
+from quorate.sqlvalues.enums import labels_of
 from quorate.sqlvalues.forms import FORMS, VALUE_ERRORS
 from quorate.sqlvalues.types import SqlType
 
@@ -68,4 +69,5 @@ def _canonical(key: object) -> str:
 def equality_key(collation: str, value: str) -> str:
     """Return a text that is the same for two values exactly if a collation calls them equal."""
     collation = collation.lower()
-    return value if collation in {"pg_text", "binary"} else _canonical(_total_key(collation)(value))
+    is_exact = collation in {"pg_text", "binary"} or labels_of(collation)
+    return value if is_exact else _canonical(_total_key(collation)(value))

@@ -254,6 +254,19 @@ DROP TYPE old
 DROP TYPE old CASCADE
 SELECT * FROM t ORDER BY m
 
+-- arrays of enums
+CREATE TYPE size AS ENUM ('small', 'medium', 'large')
+CREATE TABLE t (id int, s size, many size[] UNIQUE)
+CREATE UNIQUE INDEX ON t (coalesce(s, 'small'))
+CREATE VIEW v AS SELECT id, many FROM t
+INSERT INTO t VALUES (1, 'large', '{large}'), (2, NULL, '{small,NULL}'), (3, 'medium', '{small,medium}')
+INSERT INTO t VALUES (4, 'small')
+SELECT id FROM v ORDER BY many
+SELECT id FROM t WHERE many = '{large}' OR s = ANY(many) ORDER BY many[1]
+SELECT DISTINCT unnest(many) FROM t ORDER BY 1
+SELECT id FROM t GROUP BY id ORDER BY array_agg(s)
+SELECT * FROM unnest(enum_range(NULL::size)) ORDER BY 1 DESC
+
 -- views
 CREATE TABLE t (id int, name text, price numeric(6,2), unused int)
 INSERT INTO t VALUES (1, 'b', 10), (2, 'B', 9), (3, 'a', 0.1)

@@ -21,6 +21,8 @@ from quorate.sqlvalues import (
     TEXT,
     Signature,
     SqlType,
+    enum_collation,
+    labels_of,
     library,
     sql_error,
 )
@@ -80,8 +82,15 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
     sql = (ZONE.get() and local_call(name, form, texts)) or template.format(
         *texts, all=", ".join(texts), types=_types(given)
     )
-    is_bytewise = result == TEXT.name and any(one.collation == "binary" for one in given)
-    return Value(sql, SqlType(result), collation="binary" * is_bytewise, call=(form, given))
+    return Value(sql, SqlType(result), collation=_collation(form, given, result), call=(form, given))
+
+
+def _collation(form: Signature, given: Sequence[Value], result: str) -> str:
+    """A result keeps the order of bytes. That of an enum passes only between arrays and their elements."""
+    labels = next(filter(None, (labels_of(one.collation) for one in given)), ())
+    if labels and form.result in ("element", "array"):
+        return enum_collation(labels, is_array=form.result == "array")
+    return "binary" * (result == TEXT.name and any(one.collation == "binary" for one in given))
 
 
 def aggregated(
@@ -95,7 +104,8 @@ def aggregated(
     elif is_distinct:  # SQLite has DISTINCT only for one argument
         function, _, rest = template.partition("(")
         template = f"pg_distinct({literal(function)}, {literal(library.collation_of(given[0].type))}, {rest}"
-    return Value(template.format(all=", ".join(texts) + order, types=_types(given), over=over), SqlType(result))
+    sql = template.format(all=", ".join(texts) + order, types=_types(given), over=over)
+    return Value(sql, SqlType(result), collation=_collation(form, given, result))
 
 
 def set_columns(call: Value, alias: str) -> list[Value]:
@@ -104,7 +114,9 @@ def set_columns(call: Value, alias: str) -> list[Value]:
     for place, part in enumerate(parts):
         name, _, kind = part.rpartition(" ")
         sql = f"{alias}.value" if len(parts) == 1 else f"({alias}.value ->> {place})"
-        columns.append(Value(f"unhex({sql})" if kind == "bytea" else sql, SqlType(kind), name=name))
+        columns.append(
+            Value(f"unhex({sql})" if kind == "bytea" else sql, SqlType(kind), collation=call.collation, name=name)
+        )
     return columns
 
 
@@ -136,6 +148,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         names = {first.type.name, arguments[0].type.name}
         if names <= {*INTEGERS} or names <= {"date", "timestamp", "timestamptz"}:  # compared without a cast
             value = coerced(value, arguments[0].type, "explicit")
+    elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
+        value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
     elif name in _CASTS and name not in SIGNATURES and len(arguments) == 1:
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif is_left_to_sqlite(name, arguments):

@@ -90,7 +90,7 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
     if target.element == DYNAMIC:
         if (labels := scope.unit.relations.enums().get(term.name) if scope.unit.relations else None) is None:
             raise sql_error("42704", f'type "{term.name}" does not exist')
-        target, collation = (TEXT.array, "") if target.is_array else (TEXT, enum_collation(labels))
+        target, collation = TEXT.array if target.is_array else TEXT, enum_collation(labels, is_array=target.is_array)
     if target.is_array and isinstance(inner, Operation) and inner.name == "array":
         value = _array(inner.operands, scope, target)
     else:

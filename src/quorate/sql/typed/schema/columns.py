@@ -154,8 +154,8 @@ def typed_column(column: ColumnDefinition) -> TypedColumn:
     """Return what the compiler knows about a column."""
     stored = column.stored
     collation = "binary" if column.is_bytewise else ""
-    if column.labels and not column.type.is_array:
-        collation = enum_collation(column.labels)
+    if column.labels:
+        collation = enum_collation(column.labels, is_array=column.type.is_array)
     elif stored.collation not in ("binary", "") and not stored.collation.startswith("pg_"):
         collation = stored.collation
     return TypedColumn(
