@@ -80,3 +80,8 @@ def test_the_command_names_the_table_after_the_file(tmp_path):
             app, ["sql", f"quorate:///app?directory={tmp_path}/data", *arguments], catch_exceptions=False
         )
     assert done.stdout.split() == ["sum(price)", "3.5"]
+
+
+def test_a_row_without_an_id_gets_one(load):
+    load.sql.execute("CREATE TABLE notes (id serial PRIMARY KEY, note text DEFAULT 'none')")
+    assert load("id,note\n7,\n,new\n", "notes") == [(7, None), (8, "new")]

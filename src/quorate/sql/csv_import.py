@@ -14,7 +14,7 @@ from quorate.runtime import read_lines
 from quorate.sql.csv_cells import Reading, notations
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sqlcore import SchemaEntry, quoted
 
 _Row = tuple[int, list[str]]
@@ -147,6 +147,13 @@ def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | None:
     return reading.value(cell)
 
 
+def _insert(table: str, columns: list[ColumnDefinition], values: list[str | None]) -> tuple[str, list[str | None]]:
+    """Return the statement for a row. An empty cell leaves a generated value to the database."""
+    pairs = zip(columns, values, strict=True)
+    given = {one.name: value for one, value in pairs if value is not None or not (one.identity or one.generated)}
+    return f"INSERT INTO {quoted(table)} {listed(given)} VALUES ({', '.join('?' * len(given))})", [*given.values()]
+
+
 def import_csv(
     connection: Any,
     path: Path,
@@ -177,7 +184,6 @@ def import_csv(
         sheet, is_new=table is None, points=decimal or ".,", orders=(dates,) if dates else ("dmy", "mdy")
     )
     names = [quoted(one.name) for one in sheet.columns]
-    insert = f"INSERT INTO {quoted(name)} ({', '.join(names)}) VALUES ({', '.join('?' * len(names))})"
     rows = ((line, list(map(_value, cells, sheet.columns, readings))) for line, cells in sheet)
     connection.execute("PRAGMA foreign_keys = ON")
     connection.execute("BEGIN IMMEDIATE")
@@ -194,7 +200,7 @@ def import_csv(
             connection.execute(f"DELETE FROM {quoted(name)}")
         for line, values in rows:
             try:
-                count += connection.execute(insert, values).rowcount
+                count += connection.execute(*_insert(name, sheet.columns, values)).rowcount
             except (sqlite3.DataError, sqlite3.IntegrityError) as cause:
                 raise sheet.error(line, str(cause)) from None
     return count
