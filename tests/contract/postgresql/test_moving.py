@@ -108,11 +108,13 @@ def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
         CREATE INDEX by_own ON t (hex(id)); CREATE VIEW v AS SELECT hex(id) FROM t;
         CREATE MATERIALIZED VIEW kept AS SELECT 1; CREATE SCHEMA other; CREATE TABLE other.far (n int);
         CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts (UNIQUE (n)) DEFAULT;
+        CREATE UNIQUE INDEX local ON part (abs(n));
         CREATE INDEX whole ON parts (n); INSERT INTO parts VALUES (3); INSERT INTO t VALUES (1, '[1,5)', 'a', 2, '-0')""")
     result = shell("--import", url)
     assert [line.split(":")[0].removeprefix("cannot copy ") for line in result.stderr.splitlines()] == [
         "constraint part_n_key on table part",
         "function hex(integer)",
+        "index local",
         "materialized view kept",
         "table other.far",
         "type short",

@@ -20,6 +20,7 @@ extended AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
 relations AS (SELECT *, relnamespace IN (TABLE here) AS is_here FROM pg_class
   WHERE relnamespace IN (TABLE spaces) AND (tableoid, oid) NOT IN (TABLE extended) AND NOT relispartition),
 tables AS (SELECT * FROM relations WHERE is_here AND relkind IN ('r', 'p')),
+parts AS (SELECT oid FROM pg_class WHERE relispartition),
 bases (domain, base, modifier) AS (SELECT oid, oid, -1 FROM pg_type WHERE typtype <> 'd' UNION ALL
   SELECT oid, base, greatest(modifier, typtypmod) FROM pg_type JOIN bases ON typbasetype = domain)
 """
@@ -62,14 +63,16 @@ _LOSSES: Final = """SELECT pg_describe_object(class, id, 0) || ': ' || reason FR
   UNION ALL SELECT tableoid, oid, 'stored procedures are not supported' FROM pg_proc
     WHERE pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
   UNION ALL SELECT tableoid, oid, 'it calls a stored procedure' FROM pg_trigger
-    WHERE NOT tgisinternal AND tgrelid IN (SELECT oid FROM relations WHERE is_here)
+    WHERE NOT tgisinternal AND tgrelid IN (SELECT oid FROM relations WHERE is_here UNION TABLE parts)
   UNION ALL SELECT tableoid, oid, 'not supported' FROM pg_policy WHERE polrelid IN (SELECT oid FROM tables)
   UNION ALL SELECT tableoid, oid, 'not supported' FROM pg_rewrite
     WHERE rulename <> '_RETURN' AND ev_class IN (SELECT oid FROM relations WHERE is_here)
   UNION ALL SELECT tableoid, oid, 'columns get the base type of a domain, without its checks and default' FROM pg_type
     WHERE typtype = 'd' AND typnamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
   UNION ALL SELECT tableoid, oid, 'partitions become one table' FROM pg_constraint
-    WHERE conislocal AND contype <> 'n' AND conrelid IN (SELECT oid FROM pg_class WHERE relispartition)
+    WHERE conislocal AND contype <> 'n' AND conrelid IN (TABLE parts)
+  UNION ALL SELECT c.tableoid, c.oid, 'partitions become one table' FROM pg_index JOIN pg_class c ON oid = indexrelid
+    WHERE NOT relispartition AND indrelid IN (TABLE parts) AND oid NOT IN (SELECT conindid FROM pg_constraint)
 ) found (class, id, reason)
 UNION ALL SELECT 'the inheritance of ' || relname || ': each table gets only its own rows'
   FROM tables WHERE oid IN (SELECT inhrelid FROM pg_inherits)
