@@ -30,7 +30,10 @@ _VENDOR_HINT: Final = (
     'Set OPTIONS["vendor"] of the database to "postgresql" to run that, or to "sqlite" to accept this.'
 )
 _NOTABLE: Final = re.compile(rb"\.vendor|\.(?:execute|executemany|raw|callproc)\(")
-_VERBS: Final = re.compile(r"select|with|insert|update|delete|merge|create|alter|listen|notify|copy|lock|call|do|grant")
+_VERBS: Final = re.compile(
+    r"select|with|insert|update|delete|merge|create|alter|listen|notify|copy|lock|call|do|grant"
+    r"|revoke|set|show|reset|refresh"
+)
 _NEEDED_BY_TABLES: Final = re.compile(r"create\s+(?:collation|type|sequence)", re.IGNORECASE)
 # Not supported, a syntax error, and an unknown function or operator. Other errors may be those of the empty store.
 _FINDINGS: Final = ("0A000", "42601", "42883")

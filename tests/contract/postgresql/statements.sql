@@ -148,3 +148,6 @@ WITH x AS (SELECT gen_random_uuid() AS u FROM item) SELECT u = u FROM x
 WITH RECURSIVE x (n, r) AS (SELECT 1, random() UNION ALL SELECT n + 1, random() FROM x) SELECT n, r = r FROM x LIMIT 3
 SELECT r = r FROM (SELECT random() AS r FROM item ORDER BY id LIMIT 2 FOR UPDATE) x
 SELECT text(price), int4(price), float8(stock), jsonb('[1.0]') FROM item
+SELECT id, lag(price, -2) OVER (ORDER BY id), lag(id, stock, 0) OVER (PARTITION BY id > 1 ORDER BY id) FROM item WHERE id <> 5
+SELECT id, lag(id, stock, 0) OVER (ORDER BY id), lead(id, stock, 0) OVER (ORDER BY id) FROM item
+SELECT (SELECT count(*) FROM (SELECT 1 AS z) x WHERE a > 3) FROM (SELECT id AS a FROM item) x

@@ -155,6 +155,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
+        if name == "json_object" and arguments and arguments[0].type.is_array:
+            raise unsupported("json_object of arrays", "use json_build_object or json_object_agg")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
         scope.take_mentions(start)  # it may be an aggregate of the application
     else:
@@ -227,6 +229,10 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         return Value(f"{name}({', '.join(coerced(one, INT8).sql for one in arguments)}){over}", _RANKINGS[name])
     if name in _OF_OTHER_ROWS and arguments:
         arguments[::2], arguments[1:2] = unified(arguments[::2], name), [coerced(one, INT8) for one in arguments[1:2]]
+        if len(arguments) == 3 and arguments[1].is_nullable:  # without an offset, not even the default is returned
+            arguments[2] = arguments[2].renamed(f"iif({arguments[1].sql} IS NULL, NULL, {arguments[2].sql})")
+        if name == "lag" and len(arguments) > 1 and not arguments[1].sql.isdigit():  # only lead() looks both ways
+            name, arguments[1] = "lead", arguments[1].renamed(f"(-{arguments[1].sql})")
         return Value(
             f"{name}({', '.join(one.sql for one in arguments)}){over}",
             arguments[0].type,

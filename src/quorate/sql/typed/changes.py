@@ -27,7 +27,10 @@ def compile_change(change: nodes.Change, outer: Scope) -> tuple[str, list[Value]
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
     if change.verb == "insert":
         text = f"{verb} INTO {target} {_new_rows(change, table, outer)}"
+        seen_count, body = len(scope.unit.tables), change.rows and change.rows.body
         text += "".join(_conflict(one, table, scope) for one in change.conflicts)
+        if table in scope.unit.tables[seen_count:] and not (isinstance(body, nodes.ValueRows) and len(body.rows) == 1):
+            raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")
     else:
         origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
         where = f" WHERE {compile_filter(change.where, scope)}" if change.where else ""

@@ -44,9 +44,10 @@ _ADVICE: Final = {
     **dict.fromkeys(("listen", "unlisten", "notify"), "use a stream or a queue"),
     **dict.fromkeys(("call", "do"), "write a stored procedure in Python instead"),
     **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
-    **dict.fromkeys(("show", "reset"), "settings are options of the connection"),
+    **dict.fromkeys(("set", "show", "reset"), "timeouts and other settings are options of the connection"),
     "copy": "use executemany, or `quorate sql --import`",
     "lock": "use pg_advisory_xact_lock(), or BEGIN IMMEDIATE",
+    "refresh": "replace the materialized view with a view or a table",
     "merge": "use INSERT with ON CONFLICT",
 }
 _UNKNOWN_NAME: Final = re.compile(r"no such (function|collation)(?: sequence)?: (.*)")
@@ -161,7 +162,7 @@ class TypedDriver:
             with self._as_one(), in_zone(self._connection._time_zone):
                 self.define(sql)
             return Outcome((), ())
-        if verb in _ADVICE:
+        if verb in _ADVICE and not Reader(sql).has("set transaction"):
             raise unsupported(verb.upper(), _ADVICE[verb])
         return self.driver.execute(self._connection, statement, bindable(parameters))
 

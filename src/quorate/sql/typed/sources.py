@@ -38,7 +38,7 @@ def compile_origin(origin: nodes.FromItem | nodes.Join, scope: Scope) -> str:
         text, source = _function(origin, origin.origin, scope)
     elif isinstance(origin.origin, nodes.Query):
         rows = Scope(scope.unit, scope.outer).rows(origin.origin)
-        text, source = _derived(f"({computed_once(rows.text())})", rows.columns, origin.alias or scope.unit.new_alias())
+        text, source = _derived(f"({computed_once(rows.text())})", rows.columns, origin.alias, scope)
     else:
         text, source = _table(origin, origin.origin, scope)
     if origin.column_names:
@@ -49,16 +49,19 @@ def compile_origin(origin: nodes.FromItem | nodes.Join, scope: Scope) -> str:
     return text
 
 
-def _derived(text: str, columns: list[Value], alias: str) -> tuple[str, Source]:
+def _derived(text: str, columns: list[Value], name: str, scope: Scope) -> tuple[str, Source]:
+    # All subqueries number their columns alike, so this one would hide those of an outer one with its name.
+    is_taken = any(one.name == folded(name) for outer in scope.chain() for one in outer.sources)
+    alias = name if name and not is_taken else scope.unit.new_alias()
     shown = [unified([one], "a subquery")[0].renamed(f"{quoted(alias)}._{at}") for at, one in enumerate(columns)]
-    return f"{text} AS {quoted(alias)}", Source(alias, shown, qualifier=alias)
+    return f"{text} AS {quoted(alias)}", Source(name or alias, shown, qualifier=alias)
 
 
 def _table(item: nodes.FromItem, name: str, scope: Scope) -> tuple[str, Source]:
     alias = item.alias or name
     for outer in () if item.schema else scope.chain():
         if folded(name) in outer.common:
-            return _derived(*outer.common[folded(name)], alias)
+            return _derived(*outer.common[folded(name)], alias, scope)
     relation, text = stored_table(item, scope)
     return f"{text}{f' AS {quoted(alias)}' * bool(item.alias or item.schema)} {item.hint}".rstrip(), Source.of(
         relation, alias, alias

@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
-from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlvalues import DYNAMIC, SIGNATURES, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
@@ -47,6 +47,7 @@ _FRAME_WORDS: Final = (
     *("rows", "range", "groups", "between", "and", "unbounded", "preceding", "following", "current row"),
     *("exclude", "group", "ties", "no others"),
 )
+_UNITS: Final = ("year", "month", "day", "hour", "minute", "second")
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 QUERY_STARTS: Final = ("select", "with", "values")
 _RESERVED_WORDS: Final = (
@@ -96,6 +97,8 @@ class TermParser(Reader, ABC):
             if (word == "not" and self.peek() not in _PREDICATES) or (word == "at" and self.peek() != "time"):
                 break
             term = self._continued(term, word, rank)
+        if word in _UNITS and isinstance(term, nodes.Cast) and term.type.name == "interval":  # it is not an alias
+            raise unsupported(f"{word.upper()} after this interval", f"write n * INTERVAL '1 {word}'")
         return term
 
     def _continued(self, left: Term, word: str, rank: int) -> Term:
@@ -263,9 +266,7 @@ class TermParser(Reader, ABC):
     def _typed_literal(self) -> Term:
         term = self._cast(value := Constant(None))
         value.value = self.string()
-        if value.value.lstrip("+-").isdigit() and (
-            unit := self.take("year", "month", "day", "hour", "minute", "second")
-        ):
+        if value.value.lstrip("+-").isdigit() and (unit := self.take(*_UNITS)):
             value.value += f" {unit}"
         return term
 
