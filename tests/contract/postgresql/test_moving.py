@@ -111,7 +111,8 @@ def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
         CREATE UNIQUE INDEX local ON part (abs(n));
         CREATE INDEX whole ON parts (n); INSERT INTO parts VALUES (3); INSERT INTO t VALUES (1, '[1,5)', 'a', 2, '-0')""")
     result = shell("--import", url)
-    assert [line.split(":")[0].removeprefix("cannot copy ") for line in result.stderr.splitlines()] == [
+    lines = [line for line in result.stderr.splitlines() if not line.startswith("checking ")]
+    assert [line.split(":")[0].removeprefix("cannot copy ") for line in lines] == [
         "constraint part_n_key on table part",
         "function hex(integer)",
         "index local",
