@@ -257,7 +257,8 @@ def test_garbage_gets_one_sentence_and_the_door_lives_on(door):
         (b"*1\r\n+PING\r\n", b"-ERR Protocol error: expected '$', got '+'\r\n"),
         (b"*99999999\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
         (b"*2\r\n$4\r\nECHO\r\n$999999999\r\n", b"-ERR Protocol error: invalid bulk length\r\n"),
-        (b"\x16\x03\x01" + b"\xff" * 70_000, b"-ERR Protocol error: too big inline request\r\n"),
+        (b"\x16\x03\x01\x02\x00", b"-ERR Protocol error: this port does not use TLS\r\n"),
+        (b"\xff" * 70_000, b"-ERR Protocol error: too big inline request\r\n"),
     ]:
         with door.socket() as connection:
             connection.sendall(garbage)
