@@ -73,6 +73,10 @@ def test_a_new_table_gets_the_types_of_its_cells(load):
     assert rows == [(1, "01234", Decimal("1.234"), datetime(2024, 2, 1, 9, tzinfo=UTC), None)]
 
 
+def test_addresses_are_not_numbers_with_groups(load):
+    assert load("host\n192.168.100.200\n", "hosts") == [("192.168.100.200",)]
+
+
 def test_the_command_names_the_table_after_the_file(tmp_path):
     (path := tmp_path / "Sales.CSV").write_text("item;price\ntea;1,50\ncup;2\n")
     for arguments in (["--import", str(path)], ["SELECT sum(price) FROM sales"]):

@@ -28,8 +28,8 @@ _DECLARATIONS: Final = {
     "timestamptz": "timestamptz",
     "text": "text",
 }
-# Postal codes, telephone numbers, and what has more digits than a float.
-_IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A(?=[^:]*$)(?:\D*\d){16}").match
+# Postal codes, telephone numbers, IP addresses, and what has more digits than a float.
+_IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A\d{1,3}(?:\.[12]\d\d){3}$|\A(?=[^:]*$)(?:\D*\d){16}").match
 
 
 def _separator(start: list[str]) -> str:

@@ -151,3 +151,4 @@ SELECT text(price), int4(price), float8(stock), jsonb('[1.0]') FROM item
 SELECT id, lag(price, -2) OVER (ORDER BY id), lag(id, stock, 0) OVER (PARTITION BY id > 1 ORDER BY id) FROM item WHERE id <> 5
 SELECT id, lag(id, stock, 0) OVER (ORDER BY id), lead(id, stock, 0) OVER (ORDER BY id) FROM item
 SELECT (SELECT count(*) FROM (SELECT 1 AS z) x WHERE a > 3) FROM (SELECT id AS a FROM item) x
+SELECT "time"(TIMESTAMP '2020-01-02 03:04:05.678')

@@ -185,6 +185,8 @@ def test_the_temporary_schema_needs_no_alias(sql, table):
         ("INSERT INTO item VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = (SELECT -max(id) FROM item)", "0A000"),
         ("SELECT made + INTERVAL '1.5' HOUR FROM item", "0A000"),
         ("SELECT json_object(tags, tags) FROM item", "0A000"),
+        ("SELECT \"like\"('abc', 'a%')", "0A000"),
+        ("SELECT json_object('{a}', '{1}')", "0A000"),
         ("SET LOCAL lock_timeout = '1s'", "0A000"),
         ("SELECT json_build_array(item.*) FROM item", "0A000"),
         ("SELECT setval('item_id_seq', 50); INSERT INTO item DEFAULT VALUES; SELECT currval('item_id_seq')", "55000"),

@@ -36,7 +36,9 @@ _RANKINGS: Final = {
     "cume_dist": FLOAT8,
 }
 _OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
-_CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "timestamptz", "uuid", "jsonb")
+_CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "time", "timestamptz", "uuid", "jsonb")
+# SQLite and PostgreSQL mean different things by these names.
+_OF_BOTH: Final = {"like": "the operator LIKE", "json_object": "json_build_object or json_object_agg"}
 _SQLITE_OPERATORS: Final = ("+", "-", "*", "/", "%", "||", "&", "|", "<<", ">>", "->", "->>")
 _SQLITE_FUNCTIONS: Final = ("abs", "avg", "length", "round", "sum", "json_each")
 _SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_array", "json_group_object")
@@ -155,8 +157,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
             raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
-        if name == "json_object" and arguments and arguments[0].type.is_array:
-            raise unsupported("json_object of arrays", "use json_build_object or json_object_agg")
+        if name in _OF_BOTH:
+            raise unsupported(f"the function {name}", f"use {_OF_BOTH[name]}")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
         scope.take_mentions(start)  # it may be an aggregate of the application
     else:
