@@ -1,10 +1,11 @@
 """A cluster is founded once, and its clients stay with it."""
 
 import itertools
+import json
 
 import pytest
 
-from quorate.client import Connection
+from quorate.client import Connection, RemoteExecutor
 from quorate.client.identity import ClusterIdentity
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import ConnectionLost, ForeignData, Unreachable
@@ -184,6 +185,18 @@ def test_a_worker_says_once_why_it_waits(world, caplog, emptied):
     empty(cluster, *emptied)
     world.run_for(seconds(40))
     assert caplog.text.count("workers wait until the data is back") == (len(emptied) == 3)
+
+
+def test_a_new_client_passes_over_a_node_that_has_not_been_added(world):
+    cluster = with_invoice(world, 2, founder_count=1)
+    cluster.hosts[1].start(cluster._main)
+    world.run_for(seconds(1))
+    addresses, env, began = [cluster.address_of(0), cluster.address_of(1)], make_env(world.lab), world.now
+    for _ in range(8):
+        assert json.loads(world.run(RemoteExecutor(env, addresses).admin([b"STATUS"])))["node"] == 1
+        assert world.run(RemoteExecutor(env, addresses).read([b"GET", b"invoice"], "linearizable")) == b"1"
+    assert world.now - began < seconds(1)
+    assert json.loads(world.run(RemoteExecutor(env, addresses[1:]).admin([b"STATUS"])))["node"] == 2
 
 
 def test_a_client_that_connects_before_the_founding_learns_its_cluster_too(world):

@@ -397,7 +397,7 @@ class RemoteExecutor:
                 raise Unreachable("this client is closed; nothing was sent")
             if self._connection is None or not self._connection.is_open:
                 self._address = self._next_address()
-                return self._use(await self._open(self._address, deadline))
+                return self._use(await self._open_member(self._address, deadline))
             return self._connection
 
     def _use(self, connection: Connection) -> Connection:
@@ -459,6 +459,22 @@ class RemoteExecutor:
         self._next += 1
         return self._addresses[self._next % len(self._addresses)]
 
+    async def _open_member(self, address: Address, deadline: Instant) -> Connection:
+        """Prefer another node to one that is in no cluster, because that holds requests back and knows no status."""
+        connection = await self._open(address, deadline)
+        with contextlib.ExitStack() as unused:
+            unused.callback(connection.close)
+            for other in [one for one in self._addresses if one != address and not connection.cluster_id]:
+                soon = Instant(self.env.clock.now() + self.attempt_timeout // (len(self._addresses) - 1 or 1))
+                with contextlib.suppress(QuorateError):
+                    if (better := await self._open(other, min(deadline, soon))).cluster_id:
+                        return better
+                    better.close()
+            if self._is_closed or not connection.is_open:
+                raise Unreachable(f"the connection to {address} was closed; nothing was sent")
+            unused.pop_all()
+        return connection
+
     async def _open(self, address: Address, deadline: Instant) -> Connection:
         left_ns = min(deadline - self.env.clock.now(), self.attempt_timeout)
         try:
@@ -502,7 +518,8 @@ class RemoteExecutor:
         failure: QuorateError | None = None
         while True:
             try:
-                return await self.ask_node(address, [name, *args[1:]], deadline)
+                with contextlib.closing(await self._open_member(address, deadline)) as connection:
+                    return await self._ask(connection, [name, *args[1:]], deadline)
             except NotLeader as cause:
                 failure, address = cause, await self._leader() or self._next_address()
             except Unreachable as cause:
