@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.api import member_addresses, range_backup
-from quorate.api.backups import Archiver, Repository, Timeline, images
+from quorate.api.backups import Archiver, Repository, Timeline, archiver, images
 from quorate.api.backups.repository import Segment
 from quorate.api.backups.timeline import Point
 from quorate.client import RangeKeyspace, RemoteExecutor
@@ -346,3 +346,18 @@ async def test_a_node_that_restarts_learns_which_time_a_backup_reads(bed: Bed) -
         host.restart()
         await shop.put("k", 2)
     assert await shop.get("k", as_of=time) == b"1"
+
+
+@pytest.mark.parametrize("folder", ["log", "blocks"])
+@simulated()
+async def test_files_that_vanish_from_the_repository_cause_a_new_backup(bed: Bed, monkeypatch, folder: str) -> None:
+    monkeypatch.setattr(archiver, "_INVENTORY_INTERVAL_S", 2)
+    async with bed.following():
+        await bed.run("INCR a")
+        await asyncio.sleep(3)
+        assert bed.repository.numbers() == [1]
+        for name in bed.objects.names(folder):
+            bed.objects.delete(f"{folder}/{name}")
+        await asyncio.sleep(6)
+        await bed.run("INCR a")
+    assert (await bed.keys(), bed.repository.numbers()) == ({"a": 2}, [1, 2])

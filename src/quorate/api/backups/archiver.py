@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
+from itertools import count
 from typing import Final
 
 import msgspec
@@ -12,6 +13,7 @@ from quorate.api.backups.images import add_backup, readable, store_pairs
 from quorate.api.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.api.backups.source import Relay, Source
 from quorate.api.backups.tails import Tails
+from quorate.api.backups.timeline import Timeline
 from quorate.client import LocalExecutor, RemoteExecutor
 from quorate.env import Address
 from quorate.kernel import NodeId
@@ -22,6 +24,7 @@ from quorate.kernel.errors import (
     OperationError,
     TooLarge,
     Unreachable,
+    UsageError,
 )
 from quorate.server import copies_of_all, exports, load_share
 from quorate.storage import MemoryBase
@@ -29,6 +32,7 @@ from quorate.store import decisions, range_calls
 
 _REPORT_INTERVAL_US: Final = 60_000_000
 _RETRY_S: Final = 30.0
+_INVENTORY_INTERVAL_S: Final = 300
 
 
 class Archiver:
@@ -187,8 +191,10 @@ class Archiver:
                     task.cancel()
 
     async def _schedule(self, next_backup: Callable[[float], float]) -> None:
-        while True:
+        for second in count(1):
             await asyncio.sleep(1)
+            if second % _INVENTORY_INTERVAL_S == 0:
+                self._take_inventory()
             newest, key = self._newest, self._repository.keys.current
             due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
             if due_s <= self._executor.env.clock.wall_ns() / 1e9:
@@ -201,6 +207,15 @@ class Archiver:
                     await asyncio.sleep(_RETRY_S)
                     continue
             self._on_outcome("backup", "")
+
+    def _take_inventory(self) -> None:
+        """Make a backup due if files were deleted, as by the expiry rule of a bucket. The later log is of no use."""
+        try:
+            with suppress(OSError, UsageError):  # `_archive` notices an absent repository
+                Timeline(self._repository).require_complete()
+        except Corrupt as cause:
+            self._report(f"warning: a new backup begins, because the last one cannot be restored: {cause}")
+            self._newest = None
 
     async def _archive(self, interval_s: float) -> None:
         source, heads, published_us = self._log_source, self._ends(), 0

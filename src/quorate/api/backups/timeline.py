@@ -97,6 +97,12 @@ class Timeline:
                     "Create a backup, or restore with --before or --backup"
                 )
 
+    def require_complete(self) -> None:
+        """Raise Corrupt if an object is missing that the latest state needs. This reads names, and no data."""
+        self._require_no_gap(backup := next(self.repository.newest_first()))
+        if missing := backup.blocks.keys() - self.repository.objects.names("blocks"):
+            raise Corrupt(f"blocks/{min(missing)} is missing from the repository")
+
     def latest(self) -> Point:
         """Return the newest backup with all of the log."""
         self._require_no_gap(backup := next(self.repository.newest_first()))
