@@ -10,10 +10,12 @@ import time
 from contextlib import closing
 
 import pytest
+from typer.testing import CliRunner
 
 import quorate.sync
 from quorate import sql
 from quorate.api import KeyRing, add_key
+from quorate.cli import backup
 from tests.contract.conftest import ADMIN_PASSWORD, RealCluster
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -102,6 +104,13 @@ def test_a_delete_is_found_and_undone(cluster, db, keyspace):
     assert "--replace" in run(cluster, f"{command} staging", 1)
     run(cluster, f"{command} undone")
     assert (count(source, "undone"), count(source, "staging")) == (50, 8)
+
+
+def test_a_search_finds_what_has_just_happened(cluster, db):
+    env = {"QUORATE_BACKUPS": str(cluster.directory / "backups"), "QUORATE_BACKUP_KEY": str(cluster.directory / "key")}
+    for key in ("slip:1", "slip:2", "slip:3"):
+        db.execute("DEL", key)
+        assert f"DEL {key}" in CliRunner().invoke(backup.app, ["search", key], env=env).stdout
 
 
 def test_a_queue_a_bucket_and_a_prefix_come_back_under_new_names(cluster, db):

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import os
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -22,6 +23,7 @@ from quorate.cli.backup_options import (
     BackupKey,
     Encrypt,
     RepositoryArgument,
+    covering,
     export_keys,
     open_repository,
     parse_time,
@@ -37,6 +39,7 @@ app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; r
 
 _SCHEDULE: Final = 'an interval such as 6h, or a cron expression in UTC such as "0 3 * * *"'
 _KEEP: Final = "Remove what is not needed to restore this much of the past, such as 7d."
+_SEARCH_LAG_S_MAX: Final = 20
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -119,9 +122,13 @@ def search(
     from quorate.api import backups
     from quorate.services import to_seconds
 
+    if word is None and table is None and (usual := os.environ.get("QUORATE_BACKUPS")) and usual != location:
+        location, word = usual, location
     if (word is None) == (table is None) or (table is None and (database or since)):
         raise UsageError("give the REPOSITORY and a WORD, or --table; --database and --since need --table")
     timeline, line = _timeline(location, backup_key), ""
+    if timeline.repository.objects.names("nodes"):  # the cluster archives its log, and the mistake may be seconds old
+        timeline = covering(timeline, time.time_ns() // 1_000, _SEARCH_LAG_S_MAX)
     if table is None:
         for line in timeline.search((word or "").encode()):
             echo(line)

@@ -11,15 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, cast
 import typer
 
 from quorate.cli.access import Access, for_clients
-from quorate.cli.backup_options import TIME, BackupKey, RepositoryArgument, open_repository, parse_time
+from quorate.cli.backup_options import TIME, BackupKey, RepositoryArgument, covering, open_repository, parse_time
 from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.api import backups
     from quorate.client import RemoteExecutor
 
-_WAIT_S_MAX: Final = 75
 _TIMEOUT_S: Final = 60
 _Past: TypeAlias = Callable[[int | str, bytes], AbstractAsyncContextManager[str]]
 """Serves the earlier keys with a prefix in a numbered database or a keyspace, and yields their URL."""
@@ -69,7 +67,7 @@ def copy(
             point = timeline.before_index(group, before_index)
         else:
             time_us = time.time_ns() // 1_000 + 1_000 if before_us is None else before_us
-            timeline = _covering(timeline, time_us)
+            timeline = covering(timeline, time_us)
             point = timeline.before(time_us)
         return backups.serving(timeline, point, place, start, echo)
 
@@ -79,17 +77,6 @@ def copy(
     else:
         amount = f"{asyncio.run(_copy_keys(access, kind, (name, to), keyspace or db, past, replaces=replace)):,} keys"
     echo(f"copied the {kind} {name!r} to {to!r}: {amount}")
-
-
-def _covering(timeline: "backups.Timeline", time_us: int) -> "backups.Timeline":
-    """Wait for the log of a recent time, which is archived some seconds later."""
-    newest, first = next(timeline.repository.newest_first()), timeline
-    while (end_us := timeline.end_of(newest)) < time_us < (time.time() + 5) * 1e6 < end_us + _WAIT_S_MAX * 1e6:
-        if timeline is first:
-            echo("waiting until the log of that time is archived", err=True)
-        time.sleep(0.5)
-        timeline = type(timeline)(timeline.repository)
-    return timeline
 
 
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:

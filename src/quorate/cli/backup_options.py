@@ -1,5 +1,6 @@
 """Arguments that the commands for backups and exports share."""
 
+import time
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
@@ -36,6 +37,17 @@ def open_repository(location: str, key_file: str) -> "backups.Repository":
     from quorate.api import KeyRing, backups
 
     return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))
+
+
+def covering(timeline: "backups.Timeline", time_us: int, lag_s_max: float = 75) -> "backups.Timeline":
+    """Wait for the log of a recent time, which is archived some seconds later, unless the archive lags more."""
+    newest, first = next(timeline.repository.newest_first()), timeline
+    while (end_us := timeline.end_of(newest)) < time_us < (time.time() + 5) * 1e6 < end_us + lag_s_max * 1e6:
+        if timeline is first:
+            echo("waiting until the log of that time is archived", err=True)
+        time.sleep(0.5)
+        timeline = type(timeline)(timeline.repository)
+    return timeline
 
 
 def parse_time(text: str | None) -> int | None:
