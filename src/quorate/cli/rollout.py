@@ -12,7 +12,7 @@ import typer
 from quorate.cli.access import Access, for_admin
 from quorate.cli.output import echo
 from quorate.kernel import seconds
-from quorate.kernel.errors import QuorateError, Refused, UsageError
+from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 
 if TYPE_CHECKING:
     from quorate.client import Rollout
@@ -26,12 +26,18 @@ app = typer.Typer(help="Restart or upgrade the nodes of a cluster without downti
 @for_admin
 def reload(access: Access) -> None:
     """Make each given node read its configuration file and its certificates again, as SIGHUP does."""
+    is_complete = True
     for address in access.at.split(","):
         try:
             echo(f"{address}: {access._replace(at=address).ask(b'RELOAD', timeout=5.0).decode()}")
+        except Unreachable as cause:  # unlike a refused file, this says nothing about the other nodes
+            echo(f"{address}: not reloaded: {cause}", err=True)
+            is_complete = False
         except QuorateError:
             echo(f"{address}: failed; later nodes were not asked", err=True)
             raise
+    if not is_complete:
+        raise Unreachable("some nodes were not reached; a stopped node reads its files when it starts")
 
 
 @app.command()
