@@ -315,3 +315,20 @@ async def test_the_time_of_a_lease_is_not_logged_in_a_format_that_lacks_it(clust
     with pytest.raises(GRPCError, match="needs cluster format 4"):
         await client.LeaseSetTime(3, 1)
     assert state.applied_index == index
+
+
+@pytest.mark.parametrize("silence_s", [0, 3])
+@simulated(3)
+async def test_a_node_that_has_lost_its_disk_never_says_that_a_key_is_absent(cluster, silence_s):
+    await cluster.client().Put(b"leader", b"ann")
+    for peer in cluster.hosts[:2]:
+        peer.pause()
+        asyncio.get_running_loop().call_later(silence_s, peer.resume)
+    cluster.hosts[2].wipe()
+    cluster.hosts[2].restart()
+    client, answers = cluster.client(3), []
+    while not answers:
+        await asyncio.sleep(0.05)
+        with contextlib.suppress(*FAILURES):
+            answers.append([one.value for one in (await client.Range(b"leader", serializable=True)).kvs])
+    assert answers == [[b"ann"]]

@@ -45,6 +45,8 @@ class Replica:
     tracer: Tracer | None
     # Stops the node because its state cannot be read.
     fail: Callable[[QuorateError], None]
+    # False while the node gets lost data back. Its keys and accounts are then those of the past.
+    has_caught_up: Callable[[], bool] = lambda: True
     _local_reads: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property

@@ -66,10 +66,14 @@ class Service:
     async def _run(self, call: Call) -> None:
         if requires_leader(call) and self._replica.group.leader is None:
             raise etcd.EtcdError(*NO_LEADER)
+        if call.name in ("Range", "Txn", "Watch") and not self._replica.store.applied_index:
+            await self._replica.barrier()  # it may have lost its data, and not know that yet
         if call.name == "version":
             call.send({"etcdserver": API_VERSION, "etcdcluster": API_VERSION})
         elif call.name in PROBES:
             call.send(await probe(self._replica, call.name, call.target))
+        elif not self._replica.has_caught_up():
+            raise etcd.EtcdError(Code.UNAVAILABLE, "this node is getting its data back; use another node")
         elif call.name not in etcd.METHODS:
             raise etcd.EtcdError(Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/etcd.md")
         elif call.name not in STREAMING or call.name == "Observe":

@@ -60,7 +60,7 @@ class Submissions:
         replica, group = self.replica, self.replica.group
         shared: dict[tuple[str, bytes], tuple[list[Call], list[Any]]] = {}
         # Without a leader or without space, the task chooses the error.
-        is_usual = group.leader is not None and not group.write_refusal
+        is_usual = group.leader is not None and not group.write_refusal and replica.has_caught_up()
         for call in calls:
             is_traced = replica.tracer is not None and b"traceparent" in call.headers
             request = call.peek() if is_usual and call.name in KEY_METHODS and not is_traced else None
