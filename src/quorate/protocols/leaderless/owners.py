@@ -74,7 +74,7 @@ class Owners:
         self.node = node
         # Unreachable according to the failure detector.
         self.down: dict[NodeId, None] = {}
-        # Set by the host while this node lacks cells that it had acknowledged. It then is no source for others.
+        # Set by the host while this node lacks cells that it had acknowledged. Others do not read from it then.
         self.is_refilling = False
         self._step = step
         self._is_sloppy = is_sloppy

@@ -12,7 +12,7 @@ log = logging.getLogger("quorate.healing")
 _SYNC_COUNT_MIN: Final = 3
 _SLOW_SPAN: Final = seconds(2)
 _HANG_LOOK_COUNT: Final = 8
-"""Counted in looks of 200 ms and not by the clock, so that a pause of the process is no hang."""
+"""Counted in looks of 200 ms and not by the clock, so that a pause of the process does not count as a hang."""
 _RECOVERY_SPAN: Final = seconds(10)
 
 
