@@ -58,13 +58,17 @@ class Sequential(CRDT[SequenceDelta[C]], Generic[C]):
 
     def to_bytes(self) -> bytes:
         """Return the value in an envelope; see `sequence_codec` for the columns."""
-        return sequence_codec.encode(self, self._pack_content())
+        early = SequenceDelta(tuple(self._early_runs.values()), tuple(self._early_deleted))
+        return sequence_codec.encode(self.kind, self._parts, self._pack_content(), early)
 
     @classmethod
     def from_bytes(cls, data: bytes, *, actor: int | None = None) -> Self:
         """Return the value in an envelope; raise `Undecodable` for other bytes."""
         found = cls(actor=actor)
-        sequence_codec.decode(found, data, cls._unpack_content)
+        early = sequence_codec.decode(cls.kind, data, cls._unpack_content, found._parts, found._known)
+        found._length = sum(found._parts.counts)
+        found._take_runs(list(early.runs))
+        found._take_deleted(list(early.deleted))
         return found
 
     @property

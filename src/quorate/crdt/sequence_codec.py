@@ -13,16 +13,13 @@ Complexity  O(runs + live items), both ways; decoding checks that the runs form 
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import Any, Generic, NamedTuple
 
 import msgspec
 
 from quorate.crdt.base import Actor, Count
 from quorate.crdt.parts import CHUNK_PARTS_MAX, ROOT_ACTOR, C, Chunk, Deleted, ItemId, Part, Parts, Run, SequenceDelta
 from quorate.kernel import BadContent, Envelope
-
-if TYPE_CHECKING:
-    from quorate.crdt.sequence import Sequential
 
 _RIGHT_OF_BEFORE, _LEFT_OF_BEHIND, _RIGHT, _LEFT = 0, 1, 2, 3
 _RunForm = tuple[Actor, Count, Count, tuple[Actor, Count] | None, bool, Any]
@@ -53,15 +50,19 @@ _DeltaForm = tuple[list[_RunForm], list[_DeletedForm]]
 _TEXT_DELTA: Envelope[tuple[list[Any], list[tuple[int, int, int]]]] = Envelope("text-delta", 1, _DeltaForm)
 
 
-def encode(sequence: "Sequential[C]", content: bytes) -> bytes:
-    """Return the envelope of a text or list, whose live items are already encoded."""
-    return Envelope[_Form](sequence.kind, 1, _Form).encode(_to_form(sequence, content))
+def encode(kind: str, parts: Parts[C], content: bytes, early: SequenceDelta[C]) -> bytes:
+    """Return the envelope of a text or list. Its live items are already encoded; `early` waits for its causes."""
+    return Envelope[_Form](kind, 1, _Form).encode(_to_form(parts, content, early))
 
 
-def decode(sequence: "Sequential[C]", data: bytes, unpack: Callable[[bytes], Any]) -> None:
-    """Fill an empty text or list; raise `Undecodable` for other bytes."""
-    form = Envelope[_Form](sequence.kind, 1, _Form).decode(data)
-    _Reader(sequence, form, unpack(form.content)).fill()
+def decode(
+    kind: str, data: bytes, unpack: Callable[[bytes], C], parts: Parts[C], known: dict[int, int]
+) -> SequenceDelta[C]:
+    """Fill empty parts and the item count of each actor, and return the early changes. Raise `Undecodable`."""
+    form = Envelope[_Form](kind, 1, _Form).decode(data)
+    _Reader(parts, known, form, content := unpack(form.content)).fill()
+    runs = tuple(_run(run, content[:0]) for run in form.early_runs)
+    return SequenceDelta(runs, tuple(Deleted(*each) for each in form.early_deleted))
 
 
 def encode_text_delta(delta: SequenceDelta[str]) -> bytes:
@@ -114,8 +115,8 @@ def _spans(parts: Parts[C]) -> list[_Span]:
     return spans
 
 
-def _to_form(sequence: "Sequential[C]", content: bytes) -> _Form:
-    spans = _spans(sequence._parts)
+def _to_form(parts: Parts[C], content: bytes, early: SequenceDelta[C]) -> _Form:
+    spans = _spans(parts)
     actors = sorted({span.actor: None for span in spans})
     index_of = {actor: index for index, actor in enumerate(actors)}
     expected = dict.fromkeys(actors, 1)
@@ -137,15 +138,17 @@ def _to_form(sequence: "Sequential[C]", content: bytes) -> _Form:
         expected[actor] = counter + length
         before = (actor, counter + length - 1)
     indexes = [index_of[span.actor] for span in spans] if len(actors) > 1 else []
-    early = [tuple(run) for run in sequence._early_runs.values()]
-    return _Form(actors, heads, counters, indexes, parents, content, early, list(sequence._early_deleted))
+    return _Form(
+        actors, heads, counters, indexes, parents, content, [tuple(run) for run in early.runs], list(early.deleted)
+    )
 
 
 class _Reader(Generic[C]):
     """Builds the parts of an empty sequence from untrusted columns."""
 
-    def __init__(self, sequence: "Sequential[C]", form: _Form, content: Any) -> None:
-        self._sequence = sequence
+    def __init__(self, parts: Parts[C], known: dict[int, int], form: _Form, content: Any) -> None:
+        self._parts: Parts[C] = parts
+        self._known = known
         self._form = form
         self._content = content
 
@@ -155,9 +158,6 @@ class _Reader(Generic[C]):
         cuts = self._cuts(spans)
         parts = self._make(spans, cuts)
         self._index(parts)
-        sequence, form = self._sequence, self._form
-        sequence._take_runs([_run(run, sequence._empty) for run in form.early_runs])
-        sequence._take_deleted([Deleted(*each) for each in form.early_deleted])
 
     def _read_spans(self) -> list[_Span]:
         form = self._form
@@ -225,11 +225,10 @@ class _Reader(Generic[C]):
         return parts
 
     def _index(self, parts: list[Part[C]]) -> None:
-        sequence, inner = self._sequence, self._sequence._parts
+        inner, known = self._parts, self._known
         by_id = sorted(parts, key=lambda part: (part.actor, part.counter))
         ends: dict[ItemId, Part[C]] = {}
         begins: dict[ItemId, Part[C]] = {}
-        known = sequence._known
         for part in by_id:
             if part.counter != known.get(part.actor, 0) + 1:
                 raise BadContent("an item is missing or duplicated")
@@ -254,7 +253,6 @@ class _Reader(Generic[C]):
         size = CHUNK_PARTS_MAX // 2
         inner.chunks = [Chunk(every[start : start + size]) for start in range(0, len(every), size)]
         inner.counts = [sum(p.length for p in c.parts if p.content is not None) for c in inner.chunks]
-        sequence._length = sum(inner.counts)
 
 
 def _check_order(root: Part[C], parts: list[Part[C]]) -> None:

@@ -3,13 +3,13 @@
 It needs no cluster. `Policy` combines the parts in one order; each part holds state, so it may be shared by policies.
 """
 
-from quorate.resilience.attempt import Attempt
+from quorate.resilience.attempt import Attempt, EventKind
 from quorate.resilience.breaker import Breaker
 from quorate.resilience.budget import Budget
 from quorate.resilience.common import Clock, Rejected
 from quorate.resilience.deadlines import deadline, deadline_from, deadline_headers, remaining
 from quorate.resilience.limits import Adaptive, Concurrency, Rate, RateLimit
-from quorate.resilience.policy import Event, EventKind, Policy
+from quorate.resilience.policy import Event, Policy
 from quorate.resilience.single_flight import single_flight
 
 __all__ = [

@@ -2,16 +2,33 @@
 
 import asyncio
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Literal, Protocol, Self
 
-from quorate.resilience.common import Rejected
+from quorate.resilience.breaker import Breaker
+from quorate.resilience.common import Clock, Rejected
 from quorate.resilience.deadlines import current, restore, time_left
 from quorate.resilience.execution import Blocking, Execution, Suspending, run_blocking
+from quorate.resilience.hedging import Latencies
+from quorate.resilience.limits import Concurrency, RateLimit
 
-if TYPE_CHECKING:
-    from quorate.resilience.policy import Policy
-
+EventKind = Literal[
+    "success", "failure", "cancelled", "rejected", "retry", "over_budget", "hedge", "fallback", "opened", "closed"
+]
 SUSPENDING: Final = Suspending()
+
+
+class _Protection(Protocol):
+    """The parts of a `Policy` that each attempt passes."""
+
+    timeout: float
+    clock: Clock
+    breaker: Breaker | None
+    rate: RateLimit | None
+    limit: Concurrency | None
+    latencies: Latencies | None
+
+    def is_failure(self, error: Exception) -> bool: ...
+    def emit(self, kind: EventKind, error: BaseException | None = None) -> None: ...
 
 
 class Attempt:
@@ -23,7 +40,7 @@ class Attempt:
 
     __slots__ = ("_began", "_circuit", "_epoch", "_policy", "_seconds", "_timer", "_token")
 
-    def __init__(self, policy: "Policy", args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def __init__(self, policy: _Protection, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self._policy = policy
         self._circuit = None if policy.breaker is None else policy.breaker.circuit(args, kwargs)
 

@@ -10,11 +10,11 @@ import functools
 import inspect
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Literal, NamedTuple, ParamSpec, TypeVar, get_args
+from typing import Any, Final, NamedTuple, ParamSpec, TypeVar, get_args
 
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import ConfigError, UsageError
-from quorate.resilience.attempt import SUSPENDING, Attempt
+from quorate.resilience.attempt import SUSPENDING, Attempt, EventKind
 from quorate.resilience.breaker import Breaker
 from quorate.resilience.budget import Budget
 from quorate.resilience.common import SYSTEM_CLOCK, Clock, Rejected, check_count, check_range, check_seconds
@@ -27,9 +27,6 @@ from quorate.resilience.limits import Concurrency, RateLimit
 P = ParamSpec("P")
 R = TypeVar("R")
 
-EventKind = Literal[
-    "success", "failure", "cancelled", "rejected", "retry", "over_budget", "hedge", "fallback", "opened", "closed"
-]
 ATTEMPTS_MAX: Final = 100
 _RAISE: Final = object()
 

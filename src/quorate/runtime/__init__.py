@@ -20,19 +20,13 @@ from quorate.runtime.disk_encryption import describe_encryption
 from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
 from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
 from quorate.runtime.outlets import drain_output, unblock_output
+from quorate.runtime.pem import plain_pem
 from quorate.runtime.ports import free_address
 from quorate.runtime.real import new_loop, real_env, run, worker
 from quorate.runtime.shipped import shared_files
 from quorate.runtime.systemd import report_ready
 from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
-from quorate.runtime.tls import (
-    client_context,
-    loadable_pem,
-    make_certificates,
-    plain_pem,
-    revoke_certificates,
-    server_context,
-)
+from quorate.runtime.tls import client_context, loadable_pem, make_certificates, revoke_certificates, server_context
 from quorate.runtime.usage import process_usage
 from quorate.runtime.workers import STATE_WORKERS, no_thread
 

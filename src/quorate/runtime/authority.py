@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from quorate.kernel.errors import UsageError
-from quorate.runtime.tls import REVOCATION_LIST, plain_pem, revocation_lists
+from quorate.runtime.pem import REVOCATION_LIST, plain_pem, revocation_lists
 
 _AUTHORITY: Final = "Quorate development authority"
 _AUTHORITY_DAY_COUNT: Final = 3_650

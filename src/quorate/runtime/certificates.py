@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel.errors import ConfigError
-from quorate.runtime.tls import client_context, revocation_lists, self_signed_context, server_context
+from quorate.runtime.pem import revocation_lists
+from quorate.runtime.tls import client_context, self_signed_context, server_context
 
 log = logging.getLogger("quorate.tls")
 

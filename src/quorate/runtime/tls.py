@@ -1,9 +1,7 @@
 """Mutual TLS from PEM files, and a development certificate authority."""
 
-import base64
 import importlib.util
 import os
-import re
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -12,17 +10,11 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from quorate.kernel import decode_leniently
 from quorate.kernel.errors import ConfigError, UsageError
+from quorate.runtime.pem import plain_pem
 
-REVOCATION_LIST: Final = re.compile(rb"-----BEGIN X509 CRL-----([^-]*)-----END X509 CRL-----\s*")
 _MEMORY: Final = "/dev/shm"
 """A directory whose files are not written to a disk, on Linux."""
-
-
-def plain_pem(path: Path) -> bytes:
-    """Return a PEM file as UTF-8 with LF. OpenSSL may silently skip a certificate after a byte order mark."""
-    return decode_leniently(path.read_bytes()).encode()
 
 
 @contextmanager
@@ -44,11 +36,6 @@ def _private_file(data: bytes) -> Iterator[str]:
         file.write(data)
         file.flush()
         yield file.name
-
-
-def revocation_lists(authority: Path) -> list[bytes]:
-    """Return the lists in the file of an authority, as DER."""
-    return [base64.b64decode(text) for text in REVOCATION_LIST.findall(plain_pem(authority))]
 
 
 def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -> ssl.SSLContext:

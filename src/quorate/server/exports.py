@@ -15,10 +15,10 @@ The history is a random name that a cluster gets with its first backup and loses
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 from zlib import crc32
 
 import msgspec
@@ -30,15 +30,14 @@ from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageEr
 from quorate.protocols.ordering import COMMAND, Entry
 from quorate.replication import STAMP
 from quorate.server.config import Keyspace, Site
+from quorate.server.formats import Formats
+from quorate.server.members import Members
 from quorate.server.part import KeyspacePart, Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.server.ranges.part import RangesPart
 from quorate.storage import chunks_of
 from quorate.store import OK, Answer, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
-
-if TYPE_CHECKING:
-    from quorate.server.node import Node
 
 _HISTORY: Final = b"backup:history"
 _CHUNK_BYTES: Final = 256 << 10
@@ -118,18 +117,21 @@ class _Recent:
 class Exports:
     """The open views of one node. It frees views and recent entries that are not used for two minutes."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
-        self._clock = node.time.clock
+    def __init__(
+        self, members: Members, formats: Formats, keyspaces: Mapping[str, KeyspacePart], backend: Backend
+    ) -> None:
+        self._members, self._formats, self._keyspaces, self._backend = members, formats, keyspaces, backend
+        self._context = members.first.context
+        self._clock = self._context.clock
         self._views: dict[int, tuple[AsyncIterator[bytes], ExitStack, Instant]] = {}
         self._recent: dict[GroupId, _Recent] = {}
         self._used_at = self._clock.now()
-        node.env.background.every(self._clock, seconds(10), self._expire, "close idle exports")
+        self._context.env.background.every(self._clock, seconds(10), self._expire, "close idle exports")
 
     async def run(self, args: list[bytes]) -> Reply:
         """Run a subcommand."""
         self._used_at = self._clock.now()
-        if self._node.audit:
+        if self._context.config.audit:
             raise Refused("an audit log is backed up by copying the directory of a stopped node; see docs/backups.md")
         match args:
             case [b"DESCRIBE"]:
@@ -142,44 +144,44 @@ class Exports:
                 return await self._cut(asks_ranges=bool(option))
             case [b"OPEN", history, part, b"AT", time] if _is_number(time):
                 await self._require(history)
-                if int(time) > decisions.decided_until(self._node.first.state):
+                if int(time) > decisions.decided_until(self._members.first.state):
                     raise Refused("the time of a view must be the result of CUT")
                 return encode(await self._open(part.decode(errors="replace"), at=int(time)))
             case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"KEEP", name, time] if _is_number(time) and int(time) < 1 << 63:
-                if isinstance(ranges := self._node.keyspaces.get(name.decode(errors="replace")), RangesPart):
+                if isinstance(ranges := self._keyspaces.get(name.decode(errors="replace")), RangesPart):
                     ranges.shared.retention.keep(int(time))
                 return OK
             case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
                 await self._require(history)
-                await self._node.members.run([b"MSET", *times])
+                await self._members.run([b"MSET", *times])
                 return OK
         raise Refused("QUORATE.BACKUP is for `quorate backup`; it takes DESCRIBE, CUT, OPEN, READ, KEEP and DONE")
 
     def keep_recent(self) -> None:
         """Keep the newest entries, so that this node can continue the archived log if another one fails."""
         self._used_at = self._clock.now()
-        for group, replica in self._node.replicas.items():
+        for group, replica in self._members.groups.items():
             self._recent[group] = self._recent.get(group) or _Recent(replica)
 
     async def _describe(self) -> Description:
-        node, config = self._node, self._node.config
-        while not (history := await _barrier(node.first)):
-            await node.members.run([b"SETNX", _HISTORY, b"%032x" % node.env.rng.getrandbits(128)])
+        config = self._context.config
+        while not (history := await _barrier(self._members.first)):
+            await self._members.run([b"SETNX", _HISTORY, b"%032x" % self._context.env.rng.getrandbits(128)])
         layout = Layout(config.group_count, config.replication, config.keyspaces, config.nodes, config.merges)
-        members = {int(one): node.members.redis_address(one) for one in node.first.configuration.voters}
-        needs_cut = bool(self._ranges()) and node.formats.required >= decisions.FORMAT
+        members = {int(one): self._members.redis_address(one) for one in self._members.first.configuration.voters}
+        needs_cut = bool(self._ranges()) and self._formats.required >= decisions.FORMAT
         return Description(config.cluster, history.decode(), self._clock.wall_ns() // 1_000, layout, members, needs_cut)
 
     def _ranges(self) -> list[RangesPart]:
-        return [part for part in self._node.keyspaces.values() if isinstance(part, RangesPart)]
+        return [part for part in self._keyspaces.values() if isinstance(part, RangesPart)]
 
     async def _cut(self, *, asks_ranges: bool) -> int:
         """Return a time that is not before the present or any decision, and give later decisions a higher one."""
-        replicas = self._node.replicas.values()
+        replicas = self._members.groups.values()
         await asyncio.gather(*map(_barrier, replicas))
-        if self._node.formats.current < decisions.FORMAT:
+        if self._formats.current < decisions.FORMAT:
             raise Unreachable("the groups have different formats; complete `quorate rollout finalize`")
         times = [decisions.decided_until(replica.state) for replica in replicas]
         for part in self._ranges():
@@ -194,14 +196,14 @@ class Exports:
         return max(times)
 
     async def _require(self, history: bytes) -> None:
-        if await _barrier(self._node.first) != history:
+        if await _barrier(self._members.first) != history:
             raise Conflict("the repository belongs to another cluster; use a new repository")
 
     async def _open(self, part: str, since: int | None = None, *, at: int = 0) -> Opened:
-        node, (kind, _, name) = self._node, part.partition(".")
-        opened = Opened(node.env.rng.getrandbits(62), node.env.node, self._clock.wall_ns() // 1_000)
+        env, (kind, _, name) = self._context.env, part.partition(".")
+        opened = Opened(env.rng.getrandbits(62), env.node, self._clock.wall_ns() // 1_000)
         stack = ExitStack()
-        if kind == "group" and name.isdecimal() and (replica := node.replicas.get(GroupId(int(name[:20])))):
+        if kind == "group" and name.isdecimal() and (replica := self._members.groups.get(GroupId(int(name[:20])))):
             await _barrier(replica)
             recent = self._recent[replica.group_id] = self._recent.get(replica.group_id) or _Recent(replica)
             if since is None:
@@ -212,13 +214,13 @@ class Exports:
                     raise HistoryCollected(f"the entries after index {since} are no longer kept")
                 chunks = _log(entries, self._clock.wall_ns() // 1_000)
             opened.checksum = recent.checksum(opened.position)
-        elif kind != "keyspace" or name not in node.keyspaces:
-            raise Refused(f"node {node.env.node} does not have {part[:80]!r}; declare the same keyspaces on all nodes")
-        elif node.keyspaces[name].keyspace.is_leaderless:
-            _, chunks = await _state(node.keyspaces[name], stack)
+        elif kind != "keyspace" or name not in self._keyspaces:
+            raise Refused(f"node {env.node} does not have {part[:80]!r}; declare the same keyspaces on all nodes")
+        elif self._keyspaces[name].keyspace.is_leaderless:
+            _, chunks = await _state(self._keyspaces[name], stack)
         else:
-            keyspace = RangeKeyspace(LocalExecutor(_backend_of(node, node.keyspaces[name]), node.env), name)
-            node.keyspaces[name].observe(at)
+            keyspace = RangeKeyspace(LocalExecutor(_backend_of(self._backend, self._keyspaces[name]), env), name)
+            self._keyspaces[name].observe(at)
             opened.position = opened.time_us = at or max(await keyspace.now(), since or 0)
             chunks = _rows(keyspace, since, opened.position)
             if since is None:
@@ -253,7 +255,7 @@ class Exports:
         for handle in [handle for handle, (_, _, used_at) in self._views.items() if used_at < limit]:
             self._views.pop(handle)[1].close()
         while self._recent and self._used_at < limit:
-            self._node.replicas[self._recent.popitem()[0]].on_committed = None
+            self._members.groups[self._recent.popitem()[0]].on_committed = None
 
 
 def _is_number(text: bytes) -> bool:
@@ -299,7 +301,7 @@ async def _each(chunks: Iterable[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _backend_of(node: "Node", part: KeyspacePart) -> Backend:
+def _backend_of(node: Backend, part: KeyspacePart) -> Backend:
     """Return a way to a keyspace. Clients cannot reach it while keys move in, but a backup needs the copy."""
 
     def send(command: Command, caller: Caller) -> None:

@@ -55,7 +55,7 @@ class Members:
         self._env = env
         self._config = config
         self._links = links
-        self._groups = groups
+        self.groups = groups
         self._parts = parts
         # The table that was last passed to the links.
         self._seen_table: dict[NodeId, tuple[str, str]] = {}
@@ -73,7 +73,7 @@ class Members:
     @property
     def first(self) -> Replica:
         """The first Raft group."""
-        return self._groups[GroupId(1)]
+        return self.groups[GroupId(1)]
 
     # -- settings --------
 
@@ -333,7 +333,7 @@ class Members:
         # A leader accepts no writes while it waits for its successor.
         if not await self._soon(lambda: to in self._reachable()):
             raise Refused(f"node {to} is not reachable, so it cannot lead; nothing was done")
-        led = [one.group for one in self._groups.values() if one.group.is_leader]
+        led = [one.group for one in self.groups.values() if one.group.is_leader]
         for part in self._parts.values():
             await part.transfer_leadership(to)
         await self.first.context.until(
@@ -365,7 +365,7 @@ class Members:
 
         It first gives its groups to one of the other leaders, so a client that follows the error finds such a node.
         """
-        groups = [one.group for one in self._groups.values()]
+        groups = [one.group for one in self.groups.values()]
         await self.first.context.until(
             lambda: all(group.leader in self._reachable() for group in groups), "a group has no leader"
         )
@@ -393,7 +393,7 @@ class Members:
         await self.gather_groups()
         await self._set(node, f"{peer} {redis}")
         if is_spare:
-            for group in self._groups.values():
+            for group in self.groups.values():
                 await group.reconfiguration.add_learner(node)
             await self.run([b"SADD", SPARES, b"%d" % node])
             return

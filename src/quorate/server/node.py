@@ -27,6 +27,7 @@ from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
 from quorate.server.early_requests import EarlyRequests
 from quorate.server.eviction_view import EvictionView
+from quorate.server.exports import Exports
 from quorate.server.formats import Formats
 from quorate.server.founding import FOUNDING_FORMAT, Founding
 from quorate.server.handover import Handover
@@ -47,7 +48,6 @@ from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyEr
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
-    from quorate.server.exports import Exports
 
 log = logging.getLogger("quorate.node")
 
@@ -160,10 +160,8 @@ class Node:
         return EvictionView([replica.state for replica in self.replicas.values()], self.config)
 
     @cached_property
-    def _exports(self) -> "Exports":
-        from quorate.server.exports import Exports
-
-        return Exports(self)
+    def _exports(self) -> Exports:
+        return Exports(self.members, self.formats, self.keyspaces, self)
 
     # -- life --------
 

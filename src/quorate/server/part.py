@@ -8,9 +8,9 @@ only its `PartContext`, not the node.
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -21,13 +21,10 @@ from quorate.protocols.ordering import Replicator
 from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
 from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
+from quorate.server.ranges.directory import Report
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, leaderless, subscriptions
-
-if TYPE_CHECKING:
-    from quorate.server.ranges.directory import Report
-    from quorate.server.routing.shares import JointRequest
 
 Send = Callable[[Command, Caller], None]
 
@@ -281,6 +278,28 @@ class Part(ABC):
         """If this node leads the part, transfer leadership to another node."""
 
 
+@dataclass(slots=True)
+class Share:
+    """What a request does in one keyspace."""
+
+    # Empty for the default keyspace.
+    keyspace: str
+    # A command, a transaction, or the commit of a Python transaction over ranges.
+    command: Command
+    # The positions of its commands in the transaction; None if the request is a single command.
+    places: list[int] | None = None
+
+
+@dataclass(slots=True)
+class JointRequest:
+    """A request for a joint commit."""
+
+    shares: list[Share]
+    key: RequestKey | None
+    # The keyspaces of this node, by name.
+    parts: Mapping[str, "KeyspacePart"]
+
+
 class KeyspacePart(Part):
     """A part that holds one declared keyspace alone."""
 
@@ -297,7 +316,7 @@ class KeyspacePart(Part):
     ) -> None:
         """Begin a command of a client; the caller gets the reply now or later."""
 
-    def commit_jointly(self, request: "JointRequest", caller: Caller) -> None:
+    def commit_jointly(self, request: JointRequest, caller: Caller) -> None:
         """Begin a request that has a share in this keyspace. Only keyspaces in ranges get one."""
         raise NotImplementedError
 
@@ -319,7 +338,7 @@ class KeyspacePart(Part):
     def request_counters(self) -> dict[str, int]:
         """Return `requests`, `requests_failed` and `requests_pending`, as a group does."""
 
-    def ranges(self) -> Sequence["Report"]:
+    def ranges(self) -> Sequence[Report]:
         """Return the ranges that this node knows, if the keyspace has any."""
         return ()
 

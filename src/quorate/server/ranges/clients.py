@@ -59,7 +59,6 @@ from quorate.replication import TURN_TIME
 from quorate.server.ranges.call_reads import read_for
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
-from quorate.server.ranges.joint import commit_together
 from quorate.server.ranges.key_listing import KeyListing
 from quorate.server.ranges.key_turns import KeyTurns
 from quorate.server.ranges.script_cache import cached_scripts
@@ -102,7 +101,6 @@ class Clients:
         self.gateway = gateway
         self.indexer = Indexer(gateway.run, gateway.new_id)
         self.turns = KeyTurns()
-        self.joint_commits = SharedCommits(shared, gateway, commit_together)
         self._commits = SharedCommits(shared, gateway, self._transact_together)
         self._listing = KeyListing(gateway, shared.context.cluster)
         self._name = name

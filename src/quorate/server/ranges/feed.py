@@ -6,20 +6,19 @@ watched. Older changes, such as those during an election, are read from the hist
 Invariants  No later write gets a time up to the `at` of a response. `_recent` has all writes after `_complete_since`.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sortedcontainers import SortedList
 
 from quorate.env import Timer
 from quorate.kernel import Duration
-from quorate.protocols.transactions import SECOND_US, Scan, Vote, split_expiry
+from quorate.protocols.raft import Raft
+from quorate.protocols.transactions import SECOND_US, RangeMachine, Scan, Vote, split_expiry
+from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Follow, Respond, Write, Written
 from quorate.server.ranges.host import Shared
-
-if TYPE_CHECKING:
-    from quorate.server.ranges.replica import RangeReplica
 
 RECENT_COUNT_MAX: Final = 20_000
 _RECENT_US: Final = 10 * SECOND_US
@@ -35,12 +34,14 @@ class _Waiting:
 
 
 class Feed:
-    """The watches of one replica."""
+    """The watches of one replica. `report` describes its range, and `tick` advances its time."""
 
-    def __init__(self, shared: Shared, replica: "RangeReplica") -> None:
+    def __init__(
+        self, shared: Shared, machine: RangeMachine, raft: Raft, report: Callable[[], Report], tick: Callable[[], None]
+    ) -> None:
         self._shared = shared
-        self._replica = replica
-        self._state = replica.state
+        self._machine, self._raft, self._report, self._tick = machine, raft, report, tick
+        self._state = machine.state
         self.waiting: dict[_Waiting, Timer] = {}
         # Time, key, and whether it was deleted.
         self._recent = SortedList()
@@ -53,7 +54,7 @@ class Feed:
         self.serve()
         if not self._epoch:
             self._epoch, self._complete_since = state.epoch, state.written_at
-            self._replica.machine.on_write = self._note
+            self._machine.on_write = self._note
         self._asked_at = shared.now()
         if follow.at or self._needs_history(follow.since):
             respond(self._from_history(follow))
@@ -68,7 +69,7 @@ class Feed:
         """Answer the requests that have a change now."""
         if not self._epoch:
             return
-        if not self._replica.machine.serves(self._epoch):  # a merge adds writes that did not pass `_note`
+        if not self._machine.serves(self._epoch):  # a merge adds writes that did not pass `_note`
             self.stop()
         for waiting in list(self.waiting):
             is_behind = self._needs_history(waiting.since)
@@ -82,22 +83,22 @@ class Feed:
 
     def stop(self) -> None:
         """Keep no more writes, and make the gateways ask again."""
-        self._epoch, self._replica.machine.on_write = 0, None
+        self._epoch, self._machine.on_write = 0, None
         self._recent.clear()
         stopped, self.waiting = self.waiting, {}
         for waiting, timer in stopped.items():
             timer.cancel()
-            waiting.respond(self._replica.report())
+            waiting.respond(self._report())
 
     def _end_wait(self, waiting: _Waiting) -> None:
         """Report that nothing has changed, unless another node may lead the range. This does not wake the range."""
         del self.waiting[waiting]
-        replica, exchange = self._replica, self._shared.exchange
-        if not replica.raft.quorum.has([node for node in replica.raft.configuration.members if exchange.is_up(node)]):
-            waiting.respond(replica.report())
+        raft, exchange = self._raft, self._shared.exchange
+        if not raft.quorum.has([node for node in raft.configuration.members if exchange.is_up(node)]):
+            waiting.respond(self._report())
             return
         if exchange.clock.now() - self._state.time > self._shared.keyspace.history_s * SECOND_US // 2:
-            replica.tick()  # so that the time of the watch stays within the history
+            self._tick()  # so that the time of the watch stays within the history
         waiting.respond(self._nothing(waiting.since))
 
     def _note(self, writes: Mapping[bytes, bytes | None], time: int) -> None:
@@ -108,13 +109,13 @@ class Feed:
 
     def _needs_history(self, since: int) -> bool:
         """Return whether `_recent` lacks writes that can be reported. A prepared transaction holds back later ones."""
-        return since < self._complete_since and since < self._replica.machine.settled_time
+        return since < self._complete_since and since < self._machine.settled_time
 
     def _nothing(self, at: int) -> Written:
         return Written(at, self._state.end, [])
 
     def _from_recent(self, follow: Follow, since: int) -> Written:
-        at, rows = max(since, self._replica.machine.settled_time), []
+        at, rows = max(since, self._machine.settled_time), []
         for row in self._recent.irange((since + 1,)):
             if row[0] > at:
                 break
@@ -124,7 +125,7 @@ class Feed:
         return Written(at, self._state.end, self._described(rows))
 
     def _from_history(self, follow: Follow) -> Written | Vote:
-        state, machine = self._state, self._replica.machine
+        state, machine = self._state, self._machine
         if follow.since < state.floor:
             return Vote("collected")
         at, end = follow.at or max(follow.since, machine.settled_time), min(follow.end, state.end)
@@ -140,6 +141,6 @@ class Feed:
                 writes.append((time, key, "put"))
             elif time <= self._state.floor:
                 writes.append((time, key, "delete"))
-            elif before := self._replica.machine.versions.lookup([key], time - 1, 0).rows[0][2]:
+            elif before := self._machine.versions.lookup([key], time - 1, 0).rows[0][2]:
                 writes.append((time, key, "expire" if 0 < split_expiry(before)[0] <= time // 1_000 else "delete"))
         return writes

@@ -8,7 +8,7 @@ Such writes can share a commit, whose decision passes through all their sessions
 import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -25,14 +25,11 @@ from quorate.kernel.errors import (
     from_code,
 )
 from quorate.protocols.transactions import COMMAND, DONE, Claim, Commit, Keys, Vote
-from quorate.server.part import PartContext
+from quorate.server.part import PartContext, Share
+from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.joint_parts import NO_ID, Part, Unit, units_of
-from quorate.server.ranges.shared_commits import BATCH_BYTES
-from quorate.server.routing.shares import Share
+from quorate.server.ranges.shared_commits import BATCH_BYTES, SharedCommits
 from quorate.store import NIL_ARRAY, CommandError, Reply, ReplyError, decisions, named_keys, place_of, range_calls
-
-if TYPE_CHECKING:
-    from quorate.server.ranges.clients import Clients
 
 _AGAIN: Final = object()
 # In a note: the next reply of the group's own transaction belongs here.
@@ -45,7 +42,7 @@ class JointCommit:
     """One request, from its first read to its reply."""
 
     def __init__(
-        self, context: PartContext, keyspaces: Mapping[str, "Clients"], shares: Sequence[Share], key: RequestKey | None
+        self, context: PartContext, keyspaces: Mapping[str, Clients], shares: Sequence[Share], key: RequestKey | None
     ) -> None:
         self._context = context
         self._keyspaces = keyspaces
@@ -56,14 +53,14 @@ class JointCommit:
         self._group = 1
         self._deadline = context.env.clock.now() + context.config.request_timeout
 
-    async def run(self) -> Reply:
-        """Return the reply, or raise the error."""
+    async def run(self, batches: SharedCommits["JointCommit", Reply]) -> Reply:
+        """Return the reply, or raise the error. A request for one keyspace may join one of its batches."""
         self._group = self._find_group()
         try:
             self._parts = [await self._parse(share) for share in self._shares if share.keyspace]
             first = self._parts[0]
             if self._key is not None and len(self._shares) == 1 and first.call is not None and first.call.can_share:
-                return await first.clients.joint_commits.run(self, [first.call], self._group)
+                return await batches.run(self, [first.call], self._group)
             return await self._in_turn(sorted({part.share.keyspace for part in self._parts}))
         except (CommandError, DefiniteError, UsageError) as cause:
             reply = cause.reply if isinstance(cause, CommandError) else ReplyError(cause.code, str(cause))

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import permutations
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.kernel import marks
 from quorate.kernel.errors import UsageError
@@ -17,11 +17,9 @@ from quorate.protocols.transactions import (
     Rows,
     joined_spans,
 )
-from quorate.server.routing.shares import Share
+from quorate.server.part import Share
+from quorate.server.ranges.clients import Clients
 from quorate.store import OK, Reply, range_calls
-
-if TYPE_CHECKING:
-    from quorate.server.ranges.clients import Clients
 
 NO_ID: Final = bytes(16)
 """Each attempt to prepare a commit gives it a new id."""
@@ -35,7 +33,7 @@ _BLIND_BYTES_MAX: Final = 64 << 10
 class Part:
     """A share in ranges, and its current attempt."""
 
-    clients: "Clients"
+    clients: Clients
     share: Share
     # The commands to run; None if the client has sent a complete commit.
     call: range_calls.Call | None
@@ -85,7 +83,7 @@ class Unit:
     coordinator: Coordinator | None = None
 
     @property
-    def clients(self) -> "Clients":
+    def clients(self) -> Clients:
         """Those of its keyspace."""
         return self.parts[0].clients
 

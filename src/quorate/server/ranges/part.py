@@ -19,7 +19,7 @@ from quorate.replication import last_admission
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.majorities import missing_majority
-from quorate.server.part import KeyspacePart, PartContext, Seat
+from quorate.server.part import JointRequest, KeyspacePart, PartContext, Seat
 from quorate.server.ranges import subscription
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
@@ -28,13 +28,13 @@ from quorate.server.ranges.exchange import Answer, Ask, Exchange, Keep, Missing,
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.index_builder import IndexBuilder
-from quorate.server.ranges.joint import JointCommit
+from quorate.server.ranges.joint import JointCommit, commit_together
 from quorate.server.ranges.page_sweeper import PageSweeper
 from quorate.server.ranges.replica import RangeReplica
+from quorate.server.ranges.shared_commits import SharedCommits
 from quorate.server.ranges.steward import Steward
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
-from quorate.server.routing.shares import JointRequest
 from quorate.storage import Base
 from quorate.store import Caller, Change, Reply, ReplyError, leaderless, needs_format, subscriptions
 
@@ -64,6 +64,7 @@ class RangesPart(KeyspacePart):
         self.upkeeps: dict[int, Upkeep] = {}
         self.gateway = Gateway(self.shared, self.replicas)
         self._clients = Clients(self.shared, self.gateway, name)
+        self._joint_commits = SharedCommits(self.shared, self.gateway, commit_together)
         self._page_sweeper = PageSweeper(self.shared, self.gateway, self.replicas, self._pause)
         self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
         self._steward = Steward(self.shared)
@@ -168,7 +169,8 @@ class RangesPart(KeyspacePart):
     def commit_jointly(self, request: JointRequest, caller: Caller) -> None:
         """Begin a joint commit."""
         keyspaces = {name: part._clients for name, part in request.parts.items() if isinstance(part, RangesPart)}
-        self._clients.answer(caller, JointCommit(self.context, keyspaces, request.shares, request.key).run)
+        commit = JointCommit(self.context, keyspaces, request.shares, request.key)
+        self._clients.answer(caller, partial(commit.run, self._joint_commits))
 
     def observe(self, time: int) -> None:
         """Advance the clock to the time of a joint commit."""

@@ -84,7 +84,7 @@ class RangeReplica:
         self.samples: deque[bytes] = deque(maxlen=SAMPLE_COUNT)
         self.hot_key: bytes | None = None
         self.holds = LogHolds(shared.context.env.clock, self.raft, f"range {range_id} of {shared.name}")
-        self.feed = Feed(shared, self)
+        self.feed = Feed(shared, self.machine, self.raft, self.report, self.tick)
         # Called between two entries, if set.
         self.on_applied: Callable[[], None] | None = None
         self._shared = shared

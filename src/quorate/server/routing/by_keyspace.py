@@ -17,12 +17,12 @@ from quorate.env import Background
 from quorate.kernel.errors import QuorateError
 from quorate.protocols.transactions import COMMAND
 from quorate.server.config import Keyspace
-from quorate.server.part import KeyspacePart, Lanes
+from quorate.server.part import JointRequest, KeyspacePart, Lanes, Share
 from quorate.server.routing import refusals
 from quorate.server.routing.keyspace_map import Chosen, KeyspaceMap, Segment
 from quorate.server.routing.listings import SPANNING, run_listing, span_of
 from quorate.server.routing.sequencer import Sequencers, Slot
-from quorate.server.routing.shares import JointRequest, Share, shares_of
+from quorate.server.routing.shares import shares_of
 from quorate.server.routing.splits import split_command, split_request
 from quorate.server.routing.without_scripts import NO_SCRIPTS, has_scripts
 from quorate.store import (

@@ -1,35 +1,12 @@
 """Cuts a request into the shares of the keyspaces in ranges and of the default keyspace, for a joint commit."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from quorate.kernel import RequestKey
 from quorate.protocols.transactions import COMMAND
-from quorate.server.part import KeyspacePart
+from quorate.server.part import Share
 from quorate.store import Command, ReplyError, Watch, transaction
 from quorate.store import commands as store_commands
-
-
-@dataclass(slots=True)
-class Share:
-    """What a request does in one keyspace."""
-
-    # Empty for the default keyspace.
-    keyspace: str
-    # A command, a transaction, or the commit of a Python transaction over ranges.
-    command: Command
-    # The positions of its commands in the transaction; None if the request is a single command.
-    places: list[int] | None = None
-
-
-@dataclass(slots=True)
-class JointRequest:
-    """A request for a joint commit."""
-
-    shares: list[Share]
-    key: RequestKey | None
-    # The keyspaces of this node, by name.
-    parts: Mapping[str, KeyspacePart]
 
 
 @dataclass(slots=True)
