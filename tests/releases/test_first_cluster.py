@@ -9,7 +9,8 @@ from quorate.kernel import seconds
 from quorate.lab.campaigns import cluster as simulated
 from quorate.protocols.ordering import Propose
 from quorate.replication import STAMP, group
-from quorate.server import Node, Replica, Storage
+from quorate.server import Node, Storage
+from quorate.server.formats import Formats
 from quorate.sim import World
 from quorate.store import BATCHES, OK, Answer, Batch, Command, FirstRelease
 from quorate.store.state.checkpoint_format import decode_meta
@@ -63,7 +64,7 @@ async def upgrade(cluster, rng, monkeypatch):
     answers = {}
     with monkeypatch.context() as first_release:
         first_release.setattr(group, "LATER_VERSION", 0)
-        first_release.setattr(Replica, "_end_first_release", lambda _self: None)
+        first_release.setattr(Formats, "look", lambda _self: None)
         cluster.start()
         await write(cluster, rng, b"old", propose_as_first_release)
         crash(cluster, rng.choice(cluster.hosts))

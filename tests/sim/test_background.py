@@ -88,7 +88,7 @@ def test_a_node_that_cannot_trust_its_state_stops(one, error):
 
 def test_an_administrator_gets_a_reply_after_an_internal_error(one):
     tolerate_errors((node := one.node(1)).failed.get_loop())
-    Fault(node.members, "describe", KeyError())
+    Fault(node.members, "redis_address", KeyError())
     with pytest.raises(Exception, match="internal error"):
         one.ask(1, "QUORATE.MEMBERS")
     assert node.info().recent_failures == ["background work 'admin' failed in the last minute (KeyError)"]

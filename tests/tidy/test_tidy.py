@@ -15,6 +15,7 @@ SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "protocols", "check")
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
+METHOD_COUNT_MAX = 40
 PUBLIC_NAMES_MAX = 80
 SET_TYPE = re.compile(r"(Final\[)?(set|frozenset|Set|AbstractSet)\[")
 IGNORE_ORDER = ("all", "any", "frozenset", "set", "sorted")
@@ -81,6 +82,20 @@ def test_functions_fit_a_screen() -> None:
     ]
 
     assert not long, "\n".join(long)
+
+
+def test_classes_of_the_node_have_one_job() -> None:
+    """No class has more methods than the limit: take out what is a job of its own."""
+    large = [
+        f"{named(path)}: {node.name}"
+        for package in ("server", "replication", "doors", "storage", "protocols", "store/state")
+        for path in sorted((SOURCE / package).rglob("*.py"))
+        for node in statements(tree_of(path))
+        if isinstance(node, ast.ClassDef)
+        and sum(isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef) for one in node.body) > METHOD_COUNT_MAX
+    ]
+
+    assert not large, "\n".join(large)
 
 
 def is_set(node: ast.expr) -> bool:

@@ -56,7 +56,7 @@ def encode(kind: str, parts: Parts[C], content: bytes, early: SequenceDelta[C]) 
 
 
 def decode(
-    kind: str, data: bytes, unpack: Callable[[bytes], C], parts: Parts[C], known: dict[int, int]
+    kind: str, data: bytes, unpack: Callable[[bytes], Any], parts: Parts[C], known: dict[int, int]
 ) -> SequenceDelta[C]:
     """Fill empty parts and the item count of each actor, and return the early changes. Raise `Undecodable`."""
     form = Envelope[_Form](kind, 1, _Form).decode(data)

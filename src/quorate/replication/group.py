@@ -55,6 +55,7 @@ from quorate.replication.requests import (
     Counters,
     Gathering,
     GroupConfig,
+    InFlight,
     Lane,
     MachineHost,
     Peers,
@@ -118,9 +119,7 @@ class Group:
         self._commands: list[Any] = []
         self._callers: list[Caller] = []
         self._oldest_deadline: Instant | None = None
-        self._waiting: dict[int, Waiting] = {}
-        # Incremented with every change of leader; batches under earlier leaders no longer count as in flight.
-        self._leadership = self._inflight_count = 0
+        self._waiting = InFlight(self.counters, self._end)
         self._gathering = Gathering(turn_max=self.config.gather_turn_max)
         # Proposals for other nodes: own token → (node, its token).
         self._for_others: dict[int, tuple[NodeId, int]] = {}
@@ -146,8 +145,8 @@ class Group:
         self._is_held = False
         # True while the state is being replaced; then no entry is applied and no read served.
         self.is_paused = False
-        # The applied index at the pause; and the number of failed batches in `_waiting` that wait for earlier ones.
-        self._paused_index = self._failed_count = 0
+        # The applied index at the pause.
+        self._paused_index = 0
         self._write_lane = Lane(self._pending_writers)
         # Called when the state cannot be read from disk; the node must stop.
         self.on_failed: Callable[[StorageError], None] = lambda _cause: None
@@ -174,7 +173,7 @@ class Group:
         self.is_stopped = True
         self.host.stop()
         self._ticks.cancel()
-        self._fail_all("STOPPED", "the node stopped while the request was in flight; it may have been executed")
+        self._waiting.fail_all("STOPPED", "the node stopped while the request was in flight; it may have been executed")
         self._fail(self._callers, "UNREACHABLE", "the node stopped before the request was proposed")
         self._commands, self._callers = [], []
         self.reads.stop()
@@ -199,14 +198,9 @@ class Group:
         if self.state.applied_index != self._paused_index:
             self.applying.unfinished = None
             # The snapshot may contain pending batches, so their result is unknown.
-            self._fail_all("TIMEDOUT", "this node replaced its state; the request may have been executed")
+            self._waiting.fail_all("TIMEDOUT", "this node replaced its state; the request may have been executed")
         self._turn.ask()
         self.serve_reads()
-
-    def _fail_all(self, code: str, text: str) -> None:
-        """Fail all batches in flight, in order."""
-        for token in list(self._waiting):
-            self._end(token, code, text)
 
     # -- requests --------
 
@@ -264,7 +258,7 @@ class Group:
         if self._budget.spent_by or self.applying.entries or self.applying.unfinished:
             self._continue_work()
         can_propose = self.leader is not None and not self._is_held
-        if self._commands and can_propose and self._inflight_count < self.config.inflight_batch_max:
+        if self._commands and can_propose and self._waiting.current_count < self.config.inflight_batch_max:
             if self._gathering.waits(len(self._commands)):
                 self._turn.ask()
             else:
@@ -299,9 +293,9 @@ class Group:
         self._token += 1
         token = self._token
         self._waiting[token] = Waiting(
-            commands[:count], callers[:count], deadline, self._leadership, self.epoch, self.env.clock.now()
+            commands[:count], callers[:count], deadline, self._waiting.leadership, self.epoch, self.env.clock.now()
         )
-        self._inflight_count += 1
+        self._waiting.current_count += 1
         self.counters.batch_count += 1
         self._submit(self.leader, token, payload)
 
@@ -318,25 +312,18 @@ class Group:
         if token not in self._waiting:
             return
         if next(reversed(self._waiting)) != token:  # later batches are in flight, so a retry would change the order
-            self._fail_in_turn(token, "NOTLEADER", "the leader changed; the request was not executed")
+            self._waiting.fail_in_turn(token, "NOTLEADER", "the leader changed; the request was not executed")
             return
-        waiting = self._pop_waiting(token)
+        waiting = self._waiting.take(token)
         assert waiting is not None, "the batch is pending"
         self._is_held = True
         self._commands[:0] = waiting.commands
         self._callers[:0] = waiting.callers
         self._oldest_deadline = waiting.deadline
 
-    def _pop_waiting(self, token: int) -> Waiting | None:
-        waiting = self._waiting.pop(token, None)
-        if waiting is not None:
-            self._inflight_count -= waiting.leadership == self._leadership
-            self._failed_count -= waiting.failure is not None
-        return waiting
-
     def _end(self, token: int, code: str, text: str) -> None:
         """Fail a batch with its recorded failure, or else with the given error."""
-        waiting = self._pop_waiting(token)
+        waiting = self._waiting.take(token)
         if waiting is not None:
             self._record(
                 waiting.commands,
@@ -345,21 +332,6 @@ class Group:
                 failed=self.env.clock.now() - waiting.proposed_at,
             )
             self._fail(waiting.callers, *(waiting.failure or (code, text)))
-
-    def _fail_in_turn(self, token: int, code: str, text: str) -> None:
-        """Fail a refused batch; its callers get the error after the replies to all earlier batches."""
-        waiting = self._waiting.get(token)
-        if waiting is not None and waiting.failure is None:
-            waiting.failure = (code, text)
-            self._failed_count += 1
-            self._end_failed()
-
-    def _end_failed(self) -> None:
-        while self._failed_count:
-            first = next(iter(self._waiting))
-            if self._waiting[first].failure is None:
-                return
-            self._end(first, "", "")
 
     def on_forward(self, sender: NodeId, payload: bytes) -> None:
         """Propose a batch that a follower forwarded, or refuse it."""
@@ -380,7 +352,7 @@ class Group:
         """Handle the refusal of a forwarded batch."""
         _group, token, reason = FORWARD_RESULT.unpack(payload)
         if reason == DISK_FULL:
-            self._fail_in_turn(token, "DISKFULL", "the leader's disk is full; nothing was done")
+            self._waiting.fail_in_turn(token, "DISKFULL", "the leader's disk is full; nothing was done")
         else:
             self._take_back(token)
 
@@ -442,14 +414,14 @@ class Group:
             node, their_token = other
             self._links.send(node, Kind.FORWARD_RESULT, FORWARD_RESULT.pack(self.group, their_token, NOT_NOW))
         elif reason == "too large":  # a retry would be refused too, and hold back all later writes
-            self._fail_in_turn(token, "TOOLARGE", "the request is too large for this replication protocol")
+            self._waiting.fail_in_turn(token, "TOOLARGE", "the request is too large for this replication protocol")
         elif not self.on_admin_result(token, reason):
             self._take_back(token)
 
     def _on_role_changed(self, role: str, epoch: int, leader: NodeId | None) -> None:
         if (epoch, leader) != (self.epoch, self.leader):
-            self._leadership += 1
-            self._inflight_count = 0
+            self._waiting.leadership += 1
+            self._waiting.current_count = 0
             self._is_held = False
         self.role, self.epoch, self.leader = role, epoch, leader
         self.counters.role_changes.append((self.env.clock.wall_ns() // 1_000_000, role, epoch))
@@ -492,7 +464,7 @@ class Group:
         if waiting is None:
             return None
         if next(iter(self._waiting)) != token:
-            self._lose(before_token=token)
+            self._waiting.lose(before_token=token)
         waiting.committed_at = self.env.clock.now()
         return waiting.commands
 
@@ -501,7 +473,7 @@ class Group:
         entry = applied.entry
         if entry.kind == CONFIGURATION:
             self.configuration = CONFIGURATIONS.decode(entry.payload)
-        waiting = self._pop_waiting(applied.token)
+        waiting = self._waiting.take(applied.token)
         if waiting is not None:
             self._answer(waiting.callers, applied.replies)
             self.counters.write_count += len(applied.replies)
@@ -516,9 +488,9 @@ class Group:
         if entry.epoch != self.applied_epoch:
             self.applied_epoch, self.epoch_start_index = entry.epoch, entry.index
             if self._waiting:
-                self._lose(before_epoch=entry.epoch)
-        if self._failed_count:
-            self._end_failed()
+                self._waiting.lose(before_epoch=entry.epoch)
+        if self._waiting.failed_count:
+            self._waiting.end_failed()
 
     def _record(self, commands: list[Any], deadline: Instant, queued_until: Instant, **stages_ns: int) -> None:
         """Record the duration of a batch, from the arrival of its first command."""
@@ -529,16 +501,8 @@ class Group:
         """Stop the group, because the state cannot be read from disk."""
         self.is_paused = True
         self.applying.stop()
-        self._fail_all("STOPPED", "the node cannot read its state; the request may have been executed")
+        self._waiting.fail_all("STOPPED", "the node cannot read its state; the request may have been executed")
         self.on_failed(cause)
-
-    def _lose(self, *, before_token: int = 0, before_epoch: int = 0) -> None:
-        """Fail the oldest batches, which can no longer commit because a later entry or batch is applied."""
-        for token, waiting in list(self._waiting.items()):
-            if token >= before_token and waiting.epoch >= before_epoch:
-                return
-            self.counters.lost_count += len(waiting.callers)
-            self._end(token, "NOTLEADER", "the leader changed before the request was committed; it was not executed")
 
     def _answer(self, callers: list[Caller], replies: list[Any]) -> None:
         self.callers.pending_count -= len(callers)

@@ -459,3 +459,55 @@ class Gathering:
     def took(self, count: int) -> None:
         """Record the number of requests in the batch that was sent."""
         self._last_batch_count = count
+
+
+class InFlight(dict[int, Waiting]):
+    """The batches of this node's clients that were proposed or forwarded, by token. They end in that order.
+
+    Args:
+        end: takes a batch, and answers its callers with an error code and a message.
+    """
+
+    def __init__(self, counters: Counters, end: Callable[[int, str, str], None]) -> None:
+        self._counters, self._end = counters, end
+        # Incremented with every change of leader; and the number of batches that were sent to the current one.
+        self.leadership = self.current_count = 0
+        # The number of failed batches that wait for earlier ones.
+        self.failed_count = 0
+
+    def take(self, token: int) -> Waiting | None:
+        """Remove a batch and return it; None if it has ended."""
+        waiting = self.pop(token, None)
+        if waiting is not None:
+            self.current_count -= waiting.leadership == self.leadership
+            self.failed_count -= waiting.failure is not None
+        return waiting
+
+    def fail_in_turn(self, token: int, code: str, text: str) -> None:
+        """Fail a refused batch; its callers get the error after the replies to all earlier batches."""
+        waiting = self.get(token)
+        if waiting is not None and waiting.failure is None:
+            waiting.failure = (code, text)
+            self.failed_count += 1
+            self.end_failed()
+
+    def end_failed(self) -> None:
+        """End the refused batches that no longer wait for earlier ones."""
+        while self.failed_count:
+            first = next(iter(self))
+            if self[first].failure is None:
+                return
+            self._end(first, "", "")
+
+    def fail_all(self, code: str, text: str) -> None:
+        """Fail all batches in flight, in order."""
+        for token in list(self):
+            self._end(token, code, text)
+
+    def lose(self, *, before_token: int = 0, before_epoch: int = 0) -> None:
+        """Fail the oldest batches, which can no longer commit because a later entry or batch is applied."""
+        for token, waiting in list(self.items()):
+            if token >= before_token and waiting.epoch >= before_epoch:
+                return
+            self._counters.lost_count += len(waiting.callers)
+            self._end(token, "NOTLEADER", "the leader changed before the request was committed; it was not executed")

@@ -10,6 +10,7 @@ from quorate.server.config import Config
 from quorate.server.healing import Replacements
 from quorate.server.members import Members
 from quorate.server.part import KeyspacePart, Part
+from quorate.server.status import describe_members
 from quorate.store import OK, Caller, Reply, ReplyError
 
 _HELP: Final = (
@@ -75,7 +76,7 @@ class Administration:
         """
         match name:
             case b"MEMBERS":
-                return self._members.describe()
+                return describe_members(self._members)
             case b"DRAIN" | b"FINALIZE" | b"PROBE" | b"RELOAD" | b"RESTART" | b"SETTLE":
                 if name not in self.actions:
                     raise Refused(f"this kind of node does not support {name.decode()}")

@@ -83,6 +83,6 @@ class Drills:
         successors = [one for one in node.info().in_sync or first.configuration.voters if node.links.is_up(one)]
         if not successors:
             raise Refused("no other node can lead now")
-        successor = max(successors, key=first.match_index_of)
+        successor = max(successors, key=first.machine.match_index_of)
         log.warning("the drill move-leader asks node %d to lead", successor)
         node.admin(b"TRANSFER", [b"%d" % successor], Answer())

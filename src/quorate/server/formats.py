@@ -18,7 +18,7 @@ from typing import Final
 from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Refused
 from quorate.replication import Links, Versions
-from quorate.server.raft_part import Replica
+from quorate.server.raft_part import VOCABULARY, Replica
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import RAISE_FORMAT, Answer, Command, FirstRelease
 
@@ -46,6 +46,7 @@ class Formats:
         self.settings: dict[str, int] = {}
         self._links = links
         self._groups = groups
+        self._ticks: dict[Replica, Answer] = {}
         links.versions = lambda: Versions(FORMAT, self.initial, self.required)
         links.check_versions = self._check_peer
         links.settings, links.check_settings = self._own_settings, self._check_settings
@@ -63,6 +64,14 @@ class Formats:
                 group.group.applying.earlier = FirstRelease(group.state, self.first_value_bytes_max)
             group.state.on_format = self._require
             self._require(group.state.format)
+
+    def look(self) -> None:
+        """Propose an entry in groups of the first release, because the first one of this version raises the format."""
+        for group in self._groups.values():
+            is_due = group.state.format == FirstRelease.FORMAT and group.group.is_leader
+            if is_due and (group not in self._ticks or self._ticks[group].reply is not None):
+                self._ticks[group] = Answer()
+                group.group.write(VOCABULARY.tick(), self._ticks[group])
 
     def forget(self) -> None:
         """Take the formats from the next peer, like a node that joins. This node must have applied no entry."""

@@ -8,24 +8,22 @@ from quorate.kernel import Instant
 from quorate.kernel.errors import StorageError
 from quorate.replication import Group
 from quorate.server.part import PartContext
-from quorate.store import NEEDS_LOG, Caller, Command, KeyValueStore, NeedsLog, Reply
+from quorate.store import NEEDS_LOG, Caller, Command, KeyValueStore, NeedsLog, Reply, ReplyError
 
 # A real event loop rounds it to its next turn. In the simulator it lets other events happen.
 _PAUSE_S: Final = 0.0001
 _CHECKPOINT_POLL_S: Final = 0.005
+_PAUSED: Final = "the state of this node is being replaced; try again, or connect to another node"
+WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
 
 
 class LongCommands:
-    """The task that runs slices, and the local reads that wait for them.
-
-    Args:
-        query: answers a local read; NEEDS_LOG if it has become a long command.
-    """
+    """The task that runs slices, and the local reads that wait for them."""
 
     def __init__(
-        self, context: PartContext, group: Group, state: KeyValueStore, query: Callable[[Command], Reply | NeedsLog]
+        self, context: PartContext, group: Group, state: KeyValueStore, is_witness: Callable[[], bool]
     ) -> None:
-        self._context, self._group, self._state, self._query = context, group, state, query
+        self._context, self._group, self._state, self._is_witness = context, group, state, is_witness
         self._clock = context.env.clock
         # All the time that long commands have taken. It does not count against leases.
         self.total_ns = 0
@@ -95,3 +93,11 @@ class LongCommands:
         else:
             caller.complete(reply)
             caller.flush()
+
+    def _query(self, command: Command) -> Reply | NeedsLog:
+        refusal = WITNESS if self._is_witness() else _PAUSED if self._group.is_paused else None
+        try:
+            return ReplyError("UNREACHABLE", refusal) if refusal else self._state.query(command, 0)
+        except StorageError as cause:
+            self._context.fail(cause)
+            return ReplyError("UNREACHABLE", "the node's state cannot be read")

@@ -7,15 +7,16 @@ from functools import partial
 from typing import Final
 
 from quorate.env import Address, Env
-from quorate.kernel import GroupId, LogIndex, NodeId, seconds
-from quorate.kernel.errors import ConfigError, NotLeader, Refused, Unreachable
-from quorate.replication import Links
+from quorate.kernel import GroupId, NodeId, seconds
+from quorate.kernel.errors import ConfigError, NotLeader, Refused
+from quorate.protocols.ordering import COMMAND
+from quorate.replication import STAMP, Links
 from quorate.server.config import Config, parse_address
 from quorate.server.majorities import has_majority
 from quorate.server.part import Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import Answer, Command, MemberInfo, NodeInfo, PeerInfo, Reply
+from quorate.store import BATCHES, Answer, Command, Reply
 
 _ANSWER_TIMEOUT: Final = seconds(2)
 """A node that needs longer to connect or to store an entry does not count for an administrative command."""
@@ -128,16 +129,10 @@ class Members:
         """Return the other nodes of the cluster, sorted."""
         return tuple(node for node in sorted(self.addresses()) if node != self._env.node)
 
-    def _edges(self) -> list[NodeId]:
+    def edges(self) -> list[NodeId]:
         """Return the edge nodes, sorted. They hold no votes, so their directories may be replaced."""
         unlisted = {node for node, (peer, redis) in self._table().items() if peer != _REMOVED and not redis}
         return sorted(unlisted.difference(self.first.configuration.members))
-
-    @property
-    def _is_edge(self) -> bool:
-        """Whether this node serves only multi-leader keyspaces. So does a future member until it is added."""
-        is_outside = not self.first.configuration.members and self.first.group.leader is None
-        return is_outside and any(keyspace.is_multi_leader for keyspace in self._config.keyspaces.values())
 
     def look(self) -> None:
         """Apply changes of the member table on every node, so that every node rejects removed members."""
@@ -184,19 +179,19 @@ class Members:
 
     def directories(self) -> dict[NodeId, int]:
         """Return the recorded directory of each node that may hold votes."""
-        edges = self._edges()
+        edges = self.edges()
         return {node: found for node in self.addresses() if node not in edges and (found := self._directory_of(node))}
 
     def recover_directories(self) -> None:
         """Read the directories and addresses in the recovered log, whether or not their entries are committed."""
-        for command in self.first.logged_commands(_KEY):
+        entries = [one.payload for one in self.first.machine.held_entries() if one.kind == COMMAND]
+        batches = (BATCHES.decode(one[STAMP.size :]) for one in entries if _KEY in one or _DIRECTORIES in one)
+        for command in (command for batch in batches for command in batch.commands):
             match command.args:
                 case [b"HSET", key, node, text] if key == _KEY and command.db == SYSTEM_DB:
                     peer, _, redis = text.decode().partition(" ")
                     if peer != _REMOVED:
                         self._logged_addresses[NodeId(int(node))] = (peer, redis)
-        for command in self.first.logged_commands(_DIRECTORIES):
-            match command.args:
                 case [b"HSETNX", key, node, directory] if key == _DIRECTORIES and command.db == SYSTEM_DB:
                     self._logged_directories.setdefault(int(node), int(directory))
 
@@ -204,7 +199,7 @@ class Members:
         """Record the directory of a node in the log when it is first seen."""
         seen = {self._env.node: self._links.directory, **self._links.peer_directories()}
         unknown = {node for node in seen if seen[node] and not self._directory_of(node)}
-        node = min(unknown.difference(self._edges()), default=None) if unknown else None
+        node = min(unknown.difference(self.edges()), default=None) if unknown else None
         if node is not None:
             self._is_recording = True
             args = [b"HSETNX", _DIRECTORIES, str(node).encode(), str(seen[node]).encode()]
@@ -220,7 +215,7 @@ class Members:
 
     def check_directory(self, node: NodeId, directory: int) -> str | None:
         """Return why a peer is refused if its data directory was replaced."""
-        if directory and self._directory_of(node) not in (0, directory) and node not in self._edges():
+        if directory and self._directory_of(node) not in (0, directory) and node not in self.edges():
             return f"node {node}: {REPLACED}"
         return None
 
@@ -233,85 +228,9 @@ class Members:
                 self.redis_addresses.setdefault(node, redis)
         self._links.set_peers(self.addresses())
 
-    # -- status --------
-
-    def describe(self) -> Reply:
-        """Return one map per member and edge node; see `MemberInfo`."""
-        first, addresses = self.first, self.addresses()
-        if first.group.leader is None and first.machine.CHANGES_MEMBERS:
-            raise Unreachable(f"node {self._env.node} knows no leader: {self._why_no_leader()}")
-        return [
-            MemberInfo(
-                node=member,
-                part=self._part_of(member),
-                peer=str(addresses.get(member, "?")),
-                redis=self.redis_address(member) or "?",
-                reachable=member == self._env.node or self._links.is_up(member),
-            ).to_reply()
-            for member in (*first.configuration.members, *self._edges())
-        ]
-
-    def _reachable(self) -> list[NodeId]:
+    def reachable(self) -> list[NodeId]:
+        """Return the voters to which this node has a link, and this node if it votes."""
         return [node for node in self.first.configuration.voters if node == self._env.node or self._links.is_up(node)]
-
-    def _why_no_leader(self) -> str:
-        configuration, reachable = self.first.configuration, self._reachable()
-        if self._is_edge:
-            return "it is an edge node, or has not been added yet; ask a member"
-        if not configuration.voters:
-            return "it has not been added yet; run `quorate members add`"
-        if self._links.refused_by:
-            return f"nodes {sorted(self._links.refused_by)} refuse it, as after a lost disk; its log has the reason"
-        if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):
-            return (
-                f"nodes {reachable} are a majority, but only a node that is in sync can lead. If this lasts, start the "
-                "last primary; if that is lost, restore a snapshot of a backup into a new cluster"
-            )
-        if 2 * len(reachable) > len(configuration.voters):
-            return "an election is in progress"
-        return f"it was removed, or cannot reach a majority: only {reachable} of nodes {list(configuration.voters)}"
-
-    def _part_of(self, node: NodeId) -> str:
-        configuration = self.first.configuration
-        if not configuration.is_voter(node):
-            if node not in configuration.learners:
-                return "edge"
-            return "spare" if self.query([b"SISMEMBER", SPARES, b"%d" % node]) == 1 else "learner"
-        if configuration.view is None or node in configuration.view.replicas:
-            return "voter"
-        return "witness" if node in configuration.view.witnesses else "behind"
-
-    def info(self) -> NodeInfo:
-        """Return the status of the first group on this node, and of the peers."""
-        first, leader = self.first, self.first.group.leader
-        _code, refusal = first.group.write_refusal or ("", None)
-        return NodeInfo(
-            node=self._env.node,
-            role="edge" if self._is_edge else first.role,
-            leader=leader,
-            leader_address=self.redis_addresses.get(leader) if leader is not None else None,
-            term=max(first.group.epoch, first.machine.epoch),
-            commit_index=LogIndex(first.group.commit_index),
-            applied_index=first.state.applied_index,
-            peers=[
-                PeerInfo(
-                    node=peer,
-                    address=self.redis_addresses.get(peer, ""),
-                    reachable=self._links.is_up(peer),
-                    match_index=first.match_index_of(peer),
-                    is_learner=peer in first.configuration.learners,
-                )
-                for peer in self.peers()
-            ],
-            counters=first.counters(),
-            write_refusal=refusal,
-            design=str(self._config.design),
-            in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
-            has_leader=first.machine.HAS_LEADER,
-            lacks_quorum=first.machine.lacks_quorum(self._reachable()),
-            behind=tuple(node for node in first.configuration.voters if self._part_of(node) == "behind"),
-            why_no_leader=self._why_no_leader() if leader is None else "",
-        )
 
     # -- changes --------
 
@@ -331,7 +250,7 @@ class Members:
         if not self.first.configuration.is_voter(to):
             raise Refused(f"node {to} is not a voter")
         # A leader accepts no writes while it waits for its successor.
-        if not await self._soon(lambda: to in self._reachable()):
+        if not await self._soon(lambda: to in self.reachable()):
             raise Refused(f"node {to} is not reachable, so it cannot lead; nothing was done")
         led = [one.group for one in self.groups.values() if one.group.is_leader]
         for part in self._parts.values():
@@ -353,11 +272,13 @@ class Members:
         first, index = self.first, self.first.state.applied_index
 
         def has_stored(node: NodeId) -> bool:
-            return node == self._env.node or node in first.machine.witnesses or first.match_index_of(node) >= index
+            return (
+                node == self._env.node or node in first.machine.witnesses or first.machine.match_index_of(node) >= index
+            )
 
-        await self._soon(lambda: all(map(has_stored, self._reachable())))
+        await self._soon(lambda: all(map(has_stored, self.reachable())))
         self.require_leadership()
-        stored = filter(has_stored, self._reachable())
+        stored = filter(has_stored, self.reachable())
         return [node for node in stored if with_rejoining or not self._links.conditions[node].is_rejoining]
 
     async def gather_groups(self) -> None:
@@ -367,7 +288,7 @@ class Members:
         """
         groups = [one.group for one in self.groups.values()]
         await self.first.context.until(
-            lambda: all(group.leader in self._reachable() for group in groups), "a group has no leader"
+            lambda: all(group.leader in self.reachable() for group in groups), "a group has no leader"
         )
         for group in groups:
             if group.leader is not None and not group.is_leader:
@@ -434,7 +355,7 @@ class Members:
             # A removed leader can no longer write its removal to the log, so another leader must do the whole removal.
             others = [voter for voter in first.configuration.voters if voter != node]
             able = [one for one in others if self._links.is_up(one) and one not in first.machine.witnesses]
-            await self.transfer(max(able or others, key=first.match_index_of))
+            await self.transfer(max(able or others, key=first.machine.match_index_of))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
         await self.gather_groups()
         self._leaving[node] = None

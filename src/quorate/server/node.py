@@ -14,10 +14,8 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
-from quorate.kernel import Codec, Duration, GroupId, NodeId, milliseconds
+from quorate.kernel import Duration, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
@@ -37,11 +35,12 @@ from quorate.server.members import REPLACED, Members
 from quorate.server.memory import STEP_INTERVAL
 from quorate.server.moves import Supervisor
 from quorate.server.part import KeyspacePart, Part, PartContext
+from quorate.server.part_events import PartEvents
 from quorate.server.raft_part import Replica
 from quorate.server.routing import Chooser, Gate, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
 from quorate.server.sql.desk import Desk
-from quorate.server.status import keyspace_infos
+from quorate.server.status import keyspace_infos, node_info
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyError, key_counters, subscriptions
@@ -52,16 +51,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("quorate.node")
 
 _WATCH_INTERVAL: Final = milliseconds(200)
-
-
-class _PieceHead(msgspec.Struct, array_like=True):
-    """The first fields of every snapshot frame."""
-
-    kind: str
-    group: GroupId
-
-
-_PIECE_HEADS: Codec[_PieceHead] = Codec(_PieceHead)
 
 
 async def _checkpoint_quietly(part: Part) -> None:
@@ -180,23 +169,16 @@ class Node:
         self.time.start(is_server=bool(self.config.listen.redis or self.config.listen.etcd))
         self.members.recover_directories()
         self._open_keyspaces(StoredKeys(context, self.replicas, logged, self._make_base))
-        for stage in (self._end_turn, self.links.flush, context.wal.flush, self.links.flush, self._flush_callers):
-            self.turn.add(stage)
-        self.links.on_frame(Kind.MESSAGE, self._on_message)
-        self.links.on_busy = self._on_busy
         if self.config.audit:
             from quorate.server.audit.part import AuditPart
 
             self.parts[AUDIT_GROUP] = self.audit = AuditPart(context, self._make_base(AUDIT_GROUP))
             self._lanes = self.audit.lanes
         else:
-            for kind in (Kind.FORWARD, Kind.FORWARD_RESULT, Kind.SNAPSHOT, Kind.SPOOLED, Kind.TRACE, Kind.LISTING):
-                self.links.on_frame(kind, partial(self._on_frame, kind))
             self.links.on_frame(Kind.PUBLISH, self._on_published)
             self.sql = Desk(context, self, list(self.replicas.values()))
             self.on_look.append(self.sql.look)
-        self.links.on_lost(self._on_lost)
-        self.links.on_found(self._on_found)
+        PartEvents(context, self.parts, self.replicas).connect()
         await self._find_cluster()
         for part in self.parts.values():
             if self.audit in (None, part):  # the store trusts its peers, so it does not run beside an audit log
@@ -282,7 +264,6 @@ class Node:
         self.links.directory = wal.directory
         self.links.check_directory = self.members.check_directory
         wal.background = self.env.background
-        wal.on_stable = self._on_stable
         wal.on_failed = self.fail
         wal.on_synced = partial(self.timings.record, "sync")
         wal.on_full = lambda _cause: self._look_at_space()
@@ -380,7 +361,7 @@ class Node:
     def _watch(self, part: Part) -> None:
         """Do what is due for a part."""
         if not self.failed.done() and part is self.first:
-            for look in (self.time.look, self.members.look, self._divide_cache, *self.on_look):
+            for look in (self.time.look, self.members.look, self.formats.look, self._divide_cache, *self.on_look):
                 self.env.background.step(look)
             if self.members.is_replaced:
                 self.fail(ForeignData(REPLACED))
@@ -411,57 +392,6 @@ class Node:
             self.context.space.measure(bases, self.config.storage.state_bytes_max, self.config.storage.free_bytes_min)
             for part in self.parts.values():
                 part.adapt_to_space()
-
-    # -- events --------
-
-    def _end_turn(self) -> None:
-        if self.tracer is not None and self.tracer.open:
-            self.tracer.end_steps()
-        for part in self.parts.values():
-            part.end_turn()
-
-    def _flush_callers(self) -> None:
-        for part in self.parts.values():
-            part.flush_callers()
-
-    def _on_stable(self, ordinal: int) -> None:
-        if self.tracer is not None and self.tracer.open:
-            self.tracer.end_steps()
-        for part in self.parts.values():
-            part.stable(ordinal)
-        if len(self.parts) > len(self.replicas):  # a replica asks for a turn itself, and only if it needs one
-            self.turn.ask()
-
-    def _on_message(self, sender: NodeId, payload: bytes) -> None:
-        part = self.parts.get(GroupId(int.from_bytes(payload[:4], "big")))
-        if part is not None:
-            part.receive(sender, payload[4:])
-            # A replica asks for a turn itself. The span of a peer's answer ends in a turn too.
-            if part.group_id not in self.replicas or (self.tracer is not None and self.tracer.open):
-                self.turn.ask()
-
-    def _on_frame(self, kind: Kind, sender: NodeId, payload: bytes) -> None:
-        is_piece = kind is Kind.SNAPSHOT
-        group = _PIECE_HEADS.decode(payload).group if is_piece else GroupId(int.from_bytes(payload[:4], "big"))
-        part = self.parts.get(group)
-        if part is not None:
-            part.on_frame(kind, sender, payload)
-
-    def _on_lost(self, peer: NodeId) -> None:
-        if peer not in self.links.refused_by:
-            log.info("node %d: lost the link to node %d", self.env.node, peer)
-        for part in self.parts.values():
-            part.peer_lost(peer)
-
-    def _on_busy(self, peer: NodeId) -> None:
-        for part in self.parts.values():
-            part.peer_busy(peer)
-
-    def _on_found(self, peer: NodeId) -> None:
-        if peer not in self.links.refused_by:
-            log.info("node %d: connected to node %d", self.env.node, peer)
-        for part in self.parts.values():
-            part.peer_found(peer)
 
     # -- Backend, used by the client ports --------
 
@@ -535,7 +465,7 @@ class Node:
 
     def info(self) -> NodeInfo:
         """Return the status of this node, its peers and its keyspaces."""
-        info = self.members.info()
+        info = node_info(self.members)
         info.failures, info.recent_failures = self.env.background.failing(), self.env.background.recent()
         info.has_stopped = self.failed.done()
         info.counters |= {

@@ -11,9 +11,8 @@ from typing import Final
 import msgspec
 
 from quorate.kernel import GroupId, LogIndex, NodeId, Output, Record, marks
-from quorate.kernel.errors import Refused, StorageError
+from quorate.kernel.errors import Refused
 from quorate.protocols.ordering import (
-    COMMAND,
     Committed,
     Compact,
     Configuration,
@@ -29,7 +28,6 @@ from quorate.protocols.ordering import (
 )
 from quorate.replication import (
     PIECES,
-    STAMP,
     DirtyKeys,
     Group,
     GroupConfig,
@@ -48,7 +46,7 @@ from quorate.server.eviction import Evictor
 from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
-from quorate.server.long_commands import LongCommands
+from quorate.server.long_commands import WITNESS, LongCommands
 from quorate.server.majorities import has_majority, missing_majority
 from quorate.server.memory import StoredSizes, cache_bytes_max
 from quorate.server.part import Lanes, Part, PartContext, Seat
@@ -60,12 +58,9 @@ from quorate.storage import Base
 from quorate.store import (
     BATCHES,
     NEEDS_LOG,
-    Answer,
     Batch,
     Command,
-    FirstRelease,
     KeyValueStore,
-    NeedsLog,
     Reply,
     ReplyError,
     all_keys,
@@ -76,8 +71,6 @@ log = logging.getLogger("quorate.replica")
 
 _UNAPPLIED_BYTES_MAX: Final = 8 << 20
 _ELEMENTS_PER_ENTRY: Final = 10
-_PAUSED: Final = "the state of this node is being replaced; try again, or connect to another node"
-_WITNESS: Final = "this node is a witness and holds no data; nothing was done. Connect to another node"
 VOCABULARY: Final = Vocabulary(
     encode=lambda commands: BATCHES.encode(Batch(commands)),
     decode=lambda data: BATCHES.decode(data).commands,
@@ -100,7 +93,6 @@ class Replica(Part):
         self.state = self.make_state(base)
         self.state.on_slow = context.links.announce_busy
         self._lock = asyncio.Lock()
-        self._first_entry: Answer | None = None
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
         # What `Applying.applied_bytes` was at the last checkpoint.
@@ -111,7 +103,7 @@ class Replica(Part):
         self.group = self._make_group()
         self.news = GroupNews(self.group)
         self.state.on_query_write = self.group.reads.writes.add
-        self._long = LongCommands(context, self.group, self.state, self._read_local)
+        self._long = LongCommands(context, self.group, self.state, lambda: self.is_witness)
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
         self.group.is_expiry_behind = lambda: self.state.is_expiry_behind or self.state.pages.has_work
@@ -228,25 +220,11 @@ class Replica(Part):
         """Where the node sends the requests for this group."""
         return Lanes(self.group.write, self.group.read, self._long.read_local)
 
-    def logged_commands(self, word: bytes) -> Iterator[Command]:
-        """Yield the commands in the log whose entries contain a word, whether or not they are committed."""
-        for entry in self.machine.held_entries():
-            if entry.kind == COMMAND and word in entry.payload:
-                yield from BATCHES.decode(memoryview(entry.payload)[STAMP.size :]).commands
-
     def query(self, command: Command) -> Reply:
         """Return the reply to a read-only command from the applied state, which may be stale."""
         reply = self.state.query(command, 0)
         assert reply is not NEEDS_LOG, "only the wall clock can be ahead of the log"
         return reply
-
-    def _read_local(self, command: Command) -> Reply | NeedsLog:
-        refusal = _WITNESS if self.is_witness else _PAUSED if self.group.is_paused else None
-        try:
-            return ReplyError("UNREACHABLE", refusal) if refusal else self.state.query(command, 0)
-        except StorageError as cause:
-            self.context.fail(cause)
-            return ReplyError("UNREACHABLE", "the node's state cannot be read")
 
     def end_turn(self) -> None:
         """Propose the writes and request a barrier for the reads of this turn."""
@@ -308,7 +286,7 @@ class Replica(Part):
         if context.wal.is_tight:
             self._catch_up.make_room()
         if self.is_witness:
-            group.refuse_all(_WITNESS)
+            group.refuse_all(WITNESS)
         elif context.wal.is_full:
             group.write_refusal, group.is_exempt = ("DISKFULL", DISK_FULL), lambda _command: False
         elif is_short:
@@ -320,7 +298,7 @@ class Replica(Part):
         if context.space.hands_over and group.is_leader and not is_short:
             successors = [voter for voter in with_space if context.links.is_up(voter)]
             if successors:
-                self.host.call(TransferLeadership(max(successors, key=self.match_index_of), 0))
+                self.host.call(TransferLeadership(max(successors, key=machine.match_index_of), 0))
 
     def look(self) -> None:
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
@@ -333,14 +311,6 @@ class Replica(Part):
         self._catch_up.look()
         if self._uncompacted_index and not self._catch_up.is_holding and not self._lock.locked():
             self._compact(self._uncompacted_index)
-        if self.state.format == FirstRelease.FORMAT and self.group.is_leader:
-            self._end_first_release()
-
-    def _end_first_release(self) -> None:
-        """Propose an entry, because the first one of this version raises the format; see `FirstRelease`."""
-        if self._first_entry is None or self._first_entry.reply is not None:
-            self._first_entry = Answer()
-            self.group.write(VOCABULARY.tick(), self._first_entry)
 
     # -- checkpoints --------
 
@@ -488,22 +458,12 @@ class Replica(Part):
         """If this node leads the group, transfer leadership."""
         await self.reconfiguration.transfer_leadership(to)
 
-    def match_index_of(self, node: NodeId) -> LogIndex:
-        """Return the highest log index that a peer is known to have; 0 if this node is not the leader."""
-        return self.machine.match_index_of(node)
-
     # -- status --------
 
     @property
     def is_witness(self) -> bool:
         """Whether this node votes but holds no data."""
         return self.machine.node in self.machine.witnesses
-
-    @property
-    def role(self) -> str:
-        """The role of this node in the group."""
-        is_learner = not (self.group.is_leader or self.configuration.is_voter(self.context.env.node))
-        return "witness" if self.is_witness else "learner" if is_learner else self.group.role
 
     def counters(self) -> dict[str, int]:
         """Return metrics of the group on this node, by name."""

@@ -1,10 +1,13 @@
-"""The status of the keyspaces of a node, for QUORATE.KEYSPACES, `quorate status`, /status and /metrics."""
+"""The status of a node, of its peers and of its keyspaces, for `quorate status`, /status and /metrics."""
 
 from collections.abc import Mapping
 
+from quorate.kernel import LogIndex, NodeId
+from quorate.kernel.errors import Unreachable
 from quorate.server.config import Config, Keyspace, level_word, replica_counts
+from quorate.server.members import SPARES, Members
 from quorate.server.part import KeyspacePart
-from quorate.store import KeyspaceInfo
+from quorate.store import KeyspaceInfo, MemberInfo, NodeInfo, PeerInfo, Reply
 
 
 def design_of(keyspace: Keyspace, config: Config) -> str:
@@ -39,3 +42,96 @@ def keyspace_infos(config: Config, parts: Mapping[str, KeyspacePart]) -> list[Ke
         )
         for name, keyspace in sorted(config.keyspaces.items())
     ]
+
+
+def describe_members(members: Members) -> Reply:
+    """Return one map per member and edge node; see `MemberInfo`."""
+    first, addresses = members.first, members.addresses()
+    if first.group.leader is None and first.machine.CHANGES_MEMBERS:
+        raise Unreachable(f"node {first.context.env.node} knows no leader: {_why_no_leader(members)}")
+    return [
+        MemberInfo(
+            node=member,
+            part=_part_of(members, member),
+            peer=str(addresses.get(member, "?")),
+            redis=members.redis_address(member) or "?",
+            reachable=member == first.context.env.node or first.context.links.is_up(member),
+        ).to_reply()
+        for member in (*first.configuration.members, *members.edges())
+    ]
+
+
+def node_info(members: Members) -> NodeInfo:
+    """Return the status of the first group on this node, and of the peers."""
+    first, leader = members.first, members.first.group.leader
+    _code, refusal = first.group.write_refusal or ("", None)
+    return NodeInfo(
+        node=first.context.env.node,
+        role=_role(members),
+        leader=leader,
+        leader_address=members.redis_addresses.get(leader) if leader is not None else None,
+        term=max(first.group.epoch, first.machine.epoch),
+        commit_index=LogIndex(first.group.commit_index),
+        applied_index=first.state.applied_index,
+        peers=[
+            PeerInfo(
+                node=peer,
+                address=members.redis_addresses.get(peer, ""),
+                reachable=first.context.links.is_up(peer),
+                match_index=first.machine.match_index_of(peer),
+                is_learner=peer in first.configuration.learners,
+            )
+            for peer in members.peers()
+        ],
+        counters=first.counters(),
+        write_refusal=refusal,
+        design=str(first.context.config.design),
+        in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
+        has_leader=first.machine.HAS_LEADER,
+        lacks_quorum=first.machine.lacks_quorum(members.reachable()),
+        behind=tuple(node for node in first.configuration.voters if _part_of(members, node) == "behind"),
+        why_no_leader=_why_no_leader(members) if leader is None else "",
+    )
+
+
+def _is_edge(members: Members) -> bool:
+    """Return whether this node serves only multi-leader keyspaces. So does a future member until it is added."""
+    is_outside = not members.first.configuration.members and members.first.group.leader is None
+    return is_outside and any(one.is_multi_leader for one in members.first.context.config.keyspaces.values())
+
+
+def _why_no_leader(members: Members) -> str:
+    configuration, reachable, links = members.first.configuration, members.reachable(), members.first.context.links
+    if _is_edge(members):
+        return "it is an edge node, or has not been added yet; ask a member"
+    if not configuration.voters:
+        return "it has not been added yet; run `quorate members add`"
+    if links.refused_by:
+        return f"nodes {sorted(links.refused_by)} refuse it, as after a lost disk; its log has the reason"
+    if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):
+        return (
+            f"nodes {reachable} are a majority, but only a node that is in sync can lead. If this lasts, start the "
+            "last primary; if that is lost, restore a snapshot of a backup into a new cluster"
+        )
+    if 2 * len(reachable) > len(configuration.voters):
+        return "an election is in progress"
+    return f"it was removed, or cannot reach a majority: only {reachable} of nodes {list(configuration.voters)}"
+
+
+def _part_of(members: Members, node: NodeId) -> str:
+    configuration = members.first.configuration
+    if not configuration.is_voter(node):
+        if node not in configuration.learners:
+            return "edge"
+        return "spare" if members.query([b"SISMEMBER", SPARES, b"%d" % node]) == 1 else "learner"
+    if configuration.view is None or node in configuration.view.replicas:
+        return "voter"
+    return "witness" if node in configuration.view.witnesses else "behind"
+
+
+def _role(members: Members) -> str:
+    first = members.first
+    if _is_edge(members):
+        return "edge"
+    is_learner = not (first.group.is_leader or first.configuration.is_voter(first.context.env.node))
+    return "witness" if first.is_witness else "learner" if is_learner else first.group.role

@@ -480,7 +480,8 @@ def test_a_refused_batch_keeps_its_place_in_the_order(bench: Any, caller: Any) -
     assert caller.replies == []
     bench.group.on_forward_result(NodeId(2), FORWARD_RESULT.pack(1, tokens[0], 0))
     assert caller.codes == ["NOTLEADER", "DISKFULL"]
-    assert (bench.group._waiting, bench.group._failed_count, bench.group._inflight_count) == ({}, 0, 0)
+    waiting = bench.group._waiting
+    assert (waiting, waiting.failed_count, waiting.current_count) == ({}, 0, 0)
 
 
 def test_an_immediate_refusal_does_not_overtake_earlier_replies(make_bench: Any, caller: Any) -> None:

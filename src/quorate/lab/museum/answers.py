@@ -49,7 +49,7 @@ class AnswersBeforeCommit(Group):
     def _on_proposed(self, token: int, term: int) -> None:
         waiting = self._waiting.get(token)
         if waiting is not None and all(command.args[0] == b"SET" for command in waiting.commands):
-            self._pop_waiting(token)
+            self._waiting.take(token)
             self._answer(waiting.callers, [OK] * len(waiting.callers))
             return
         super()._on_proposed(token, term)
@@ -95,7 +95,7 @@ class LostMeansNothingHappened(Group):
     def _on_role_changed(self, role: str, epoch: int, leader: NodeId | None) -> None:
         if epoch != self.epoch:
             for token in list(self._waiting):
-                waiting = self._pop_waiting(token)
+                waiting = self._waiting.take(token)
                 if waiting is not None:
                     self._fail(waiting.callers, "NOTLEADER", "the leader changed; it did not happen")
         super()._on_role_changed(role, epoch, leader)

@@ -46,7 +46,7 @@ class _ScansNotCompared(RangeTransaction):
 class _NoCommitWait(Gateway):
     """A commit is acknowledged before its time has passed. A later snapshot on a node with a slow clock misses it."""
 
-    async def _outlast(self, time: int, *, is_commit: bool = False) -> None:
+    async def outlast(self, time: int, *, is_commit: bool = False) -> None:
         pass
 
 

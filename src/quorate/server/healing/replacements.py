@@ -99,7 +99,7 @@ class Replacements:
             raise Refused(f"node {node} is not a voter")
 
     def _is_current(self, group: Replica, node: NodeId) -> bool:
-        has_entries = group.match_index_of(node) >= max(1, group.group.commit_index - _BEHIND_COUNT_MAX)
+        has_entries = group.machine.match_index_of(node) >= max(1, group.group.commit_index - _BEHIND_COUNT_MAX)
         return node == self._context.env.node or (self._context.links.is_up(node) and has_entries)
 
     def _choose(self, old: NodeId, spares: list[NodeId]) -> NodeId:

@@ -2,12 +2,11 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from quorate.kernel import NodeId, marks
+from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, Refused, TimedOut, TooLarge, Unreachable
 from quorate.protocols.transactions import (
     DONE,
@@ -15,7 +14,6 @@ from quorate.protocols.transactions import (
     KEY_BYTES_MAX,
     READ_BYTES_MAX,
     SECOND_US,
-    Change,
     Check,
     Claim,
     Commit,
@@ -36,15 +34,13 @@ from quorate.protocols.transactions import (
     make_id,
     split_group,
 )
+from quorate.server.ranges.courier import Courier
 from quorate.server.ranges.directory import Report
-from quorate.server.ranges.exchange import Ask, Changes, Follow, Question, QueuedClaim, Result, Written
+from quorate.server.ranges.exchange import Follow, Question, QueuedClaim, Written
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
 from quorate.store import ReplyError, cleanups, decisions, range_calls
-
-_DELAY_S_MIN: Final = 0.002
-_DELAY_S_MAX: Final = 0.1
 
 
 class Gateway:
@@ -53,6 +49,7 @@ class Gateway:
     def __init__(self, shared: Shared, replicas: Mapping[int, RangeReplica]) -> None:
         self.clock = shared.exchange.clock
         self.counts = {"commits": 0, "aborts": 0, "recoveries": 0}
+        self.courier = Courier(shared, replicas)
         self._shared = shared
         self._replicas = replicas
         self._recovering: dict[bytes, None] = {}
@@ -75,7 +72,7 @@ class Gateway:
             case Scan():
                 return await self.scan(request)
             case Check(keys, since):
-                return await self._agree(keys, lambda to: Check(keys.within(to.start, to.end), since))
+                return await self.courier.agree(keys, lambda to: Check(keys.within(to.start, to.end), since))
             case Claim():
                 return await self.claim(request)
         directory = self._shared.directory
@@ -85,70 +82,20 @@ class Gateway:
         indexes = {name: (index.field, index.kind) for name, index in self._shared.keyspace.indexes.items()}
         return Description(self._shared.keyspace.isolation or "serializable", ranges, self.clock.error_us > 0, indexes)
 
-    # -- routing --------
-
-    async def _scatter(self, keys: Keys, make: Callable[[Report], Question]) -> list[Any]:
-        """Ask all ranges of some keys in parallel until each has answered, or one reports a conflict."""
-        shared, delay_s = self._shared, _DELAY_S_MIN
-        deadline = shared.now() + shared.context.config.request_timeout
-        results: dict[tuple[int, int], Rows | Vote | Votes | Written] = {}
-        while True:
-            reports = shared.directory.cover(keys)
-            asked = [(to, self._ask(to, make(to))) for to in reports or () if (to.id, to.epoch) not in results]
-            is_complete = reports is not None
-            for to, future in asked:
-                result = await future
-                if result is None or isinstance(result, Report):
-                    is_complete = False
-                    self._redirect(to, result)
-                elif isinstance(result, Vote) and result.kind == "conflict":
-                    return [result]
-                else:
-                    results[to.id, to.epoch] = result
-            if is_complete:
-                return [results[to.id, to.epoch] for to in reports or ()]
-            if shared.now() > deadline:
-                raise Unreachable("a range has no reachable leader, or a key stayed locked; nothing was changed")
-            await asyncio.sleep(delay_s)
-            delay_s = min(1.5 * delay_s, _DELAY_S_MAX)
-
-    def _ask(self, to: Report, question: Question) -> asyncio.Future[Result]:
-        shared, local = self._shared, self._replicas.get(to.id)
-        is_local = (
-            local and isinstance(question, (Get, Scan)) and local.machine.serves(to.epoch) and local.can_read(question)
-        )
-        node = shared.context.env.node if is_local else self._leader(to)
-        return shared.exchange.ask(node, to.id, to.epoch, question, 3 * shared.election_timeout)
-
-    def _leader(self, report: Report) -> NodeId:
-        return report.leader or self._shared.context.env.rng.choice(report.applied.configuration.members)
-
-    def _redirect(self, asked: Report, answer: Report | None) -> None:
-        asked.leader = None if answer is None else answer.leader
-        if answer is not None:
-            self._shared.directory.learn(answer)
-
-    def tell(self, to: Report, question: Question) -> None:
-        """Send a request once, and ignore its result."""
-        self._shared.exchange.send(self._leader(to), to.id, Ask(0, to.epoch, question))
-
-    async def _agree(self, keys: Keys, make: Callable[[Report], Question]) -> Vote:
-        return next((vote for vote in await self._scatter(keys, make) if vote != DONE), DONE)
-
     # -- reads --------
 
     async def get(self, get: Get) -> Rows:
         """Read sorted keys from one snapshot."""
         keys = Keys(get.keys)
         at = 0 if get.is_latest and not self.clock.error_us else get.at or self._recent(keys, get.staleness_us)
-        pages = await self._read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
+        pages = await self.courier.read(keys, lambda to: Get(keys.within(to.start, to.end).points, at))
         if not at and len(pages) > 1 and not get.is_bundle:
             return await self._get_across(keys, max(page.at for page in pages))
         rows = [row for page in pages for row in page.rows]
         if sum([len(row[2] or b"") for row in rows]) > READ_BYTES_MAX:
             raise TooLarge(f"the values of one read may have at most {READ_BYTES_MAX:,} bytes; read fewer keys at once")
         if self.clock.error_us:  # the gateway of the writer may still be waiting
-            await self._outlast(max(row[1] for row in rows))
+            await self.outlast(max(row[1] for row in rows))
         return Rows(pages[0].at, rows)
 
     def read_copy(self, keys: list[bytes]) -> Rows | None:
@@ -207,18 +154,17 @@ class Gateway:
         """Read one page, from the range of the first key; in reverse, from that of the last key."""
         at = scan.at or self.clock.now()
         key = max(scan.start, _key_before(scan.end)) if scan.is_reverse else scan.start
-        pages = await self._read(
+        pages = await self.courier.read(
             Keys([key]), lambda to: replace(scan, start=max(scan.start, to.start), end=min(scan.end, to.end), at=at)
         )
-        if self.clock.error_us:  # a page does not show the times of deletions
-            await self._outlast(at)
+        await self.outlast(at)  # a page does not show the times of deletions
         return pages[0]
 
     async def scan_latest(self, start: bytes, end: bytes, limit: int) -> Rows:
         """Read one page at a time that includes all acknowledged commits of its range."""
         if not self._reads_latest:
             return await self.scan(Scan(start, end, 0, limit))
-        return (await self._read(Keys([start]), lambda to: Scan(start, min(end, to.end), 0, limit)))[0]
+        return (await self.courier.read(Keys([start]), lambda to: Scan(start, min(end, to.end), 0, limit)))[0]
 
     async def latest_time(self, span: Span) -> int:
         """Return a time that includes all acknowledged commits of a span."""
@@ -236,7 +182,7 @@ class Gateway:
         return not self.clock.error_us and self._shared.context.links.versions().required >= decisions.FORMAT
 
     async def _touch(self, span: Span, at: int) -> list[Rows]:
-        return await self._read(
+        return await self.courier.read(
             Keys(spans=[span]), lambda to: Scan(max(span[0], to.start), min(span[1], to.end), at, 1)
         )
 
@@ -260,19 +206,10 @@ class Gateway:
 
     async def follow(self, follow: Follow) -> Written:
         """Wait for the changes of one range, for at most some election timeouts."""
-        (written,) = await self._scatter(Keys([follow.start]), lambda _to: follow)
+        (written,) = await self.courier.scatter(Keys([follow.start]), lambda _to: follow)
         if not isinstance(written, Written):
             raise HistoryCollected("the changes after this time are no longer known")
         return written
-
-    async def _read(self, keys: Keys, make: Callable[[Report], Question]) -> list[Rows]:
-        pages = await self._scatter(keys, make)
-        if Vote in map(type, pages):
-            raise HistoryCollected(
-                f"the time of this read is more than history_s = {self._shared.keyspace.history_s} seconds ago; "
-                "read at a later time, use shorter transactions, or raise history_s"
-            )
-        return pages
 
     # -- transactions --------
 
@@ -282,7 +219,7 @@ class Gateway:
 
     async def require(self, catalog_version: int) -> int:
         """Make all ranges refuse older catalogs. Return a time that no commit with one of them exceeds."""
-        votes: list[Vote] = await self._scatter(Keys(spans=[(b"", END)]), lambda _to: Require(catalog_version))
+        votes: list[Vote] = await self.courier.scatter(Keys(spans=[(b"", END)]), lambda _to: Require(catalog_version))
         time = max(vote.time for vote in votes)
         self.clock.observe(time)
         return time
@@ -296,7 +233,7 @@ class Gateway:
             part = replace(claim, keys=keys.within(to.start, to.end).points)
             return QueuedClaim(part) if is_queued else part
 
-        return await self._agree(keys, question)
+        return await self.courier.agree(keys, question)
 
     async def commit(self, commit: Commit, *, is_cleanup: bool = False) -> Vote:
         """Return the outcome of a transaction after one round of consensus. It may be repeated on any node."""
@@ -304,7 +241,7 @@ class Gateway:
         self._check_space(commit, keys, is_cleanup=is_cleanup)
         coordinator = Coordinator(commit.id, keys, commit)
         try:
-            needs_resolve = await self._round(coordinator)
+            needs_resolve = await self.courier.round(coordinator)
         except Unreachable:
             raise TimedOut("a range did not vote in time; the transaction may have committed") from None
         outcome = coordinator.outcome
@@ -313,8 +250,7 @@ class Gateway:
         self.clock.observe(outcome.time)
         if needs_resolve and not self._shared.context.env.buggify("ranges: the gateway does not resolve"):
             self._shared.spawn(self._resolve(coordinator))
-        if self.clock.error_us:
-            await self._outlast(outcome.time, is_commit=True)
+        await self.outlast(outcome.time, is_commit=True)
         return outcome
 
     async def prepare(self, commit: Commit, group: int, *, is_cleanup: bool = False) -> tuple[Vote, Coordinator | None]:
@@ -322,7 +258,7 @@ class Gateway:
         coordinator = Coordinator(commit.id, commit.keys, commit, group=group)
         self._check_space(commit, coordinator.keys, is_cleanup=is_cleanup)
         try:
-            await self._round(coordinator)
+            await self.courier.round(coordinator)
         except Unreachable:
             self.finish(coordinator, 0)
             raise
@@ -350,16 +286,6 @@ class Gateway:
         """Finish a part of a joint commit whose decision was sent, but not answered."""
         self._shared.spawn(self._resolve(coordinator))
 
-    async def wait_for_votes(self, time: int) -> None:
-        """Wait until a joint commit may be decided. Raise Unreachable."""
-        if self.clock.error_us:
-            await self._outlast(time)
-
-    async def wait_for_commit(self, time: int) -> None:
-        """Wait until a commit may be acknowledged."""
-        if self.clock.error_us:
-            await self._outlast(time, is_commit=True)
-
     async def _ask_for_outcome(self, coordinator: Coordinator) -> None:
         args = [decisions.OUTCOME, self._shared.name.encode(), coordinator.id]
         reply = await self._shared.context.ask_group(coordinator.group, args, None)
@@ -378,56 +304,31 @@ class Gateway:
 
         self._shared.spawn(release())
 
-    async def _round(self, coordinator: Coordinator) -> bool:
-        votes = await self._scatter(coordinator.keys, lambda to: coordinator.question(to.start, to.end))
-        return coordinator.advance(votes)
-
     async def _commit_all(self, commits: list[Commit]) -> Votes:
         """Like `commit`, with one request per range and round for all transactions, and without retries."""
         marks.hit("ranges: bundled commits")
         coordinators = [Coordinator(commit.id, commit.keys, commit) for commit in commits]
         for commit, coordinator in zip(commits, coordinators, strict=True):
             self._check_space(commit, coordinator.keys)
-        if unresolved := await self._round_for_all(coordinators):
+        if unresolved := await self.courier.round_for_all(coordinators):
             self._shared.spawn(self._resolve_all(unresolved))
         times = [one.outcome.time for one in coordinators if one.outcome]
         self.counts["aborts"] += times.count(0)
         self.counts["commits"] += len(times) - times.count(0)
         self.clock.observe(time := max(times, default=0))
-        if self.clock.error_us:
-            await self._outlast(time, is_commit=True)
+        await self.outlast(time, is_commit=True)
         return Votes([one.outcome for one in coordinators])
 
-    async def _round_for_all(self, coordinators: list[Coordinator]) -> list[Coordinator]:
-        """Ask each range once. Advance the coordinators that got all responses; return those with another round."""
-        votes: list[list[Vote]] = [[] for _ in coordinators]
-        covers = [self._shared.directory.cover(one.keys) or [] for one in coordinators]
-        by_range: dict[int, tuple[Report, list[Change], list[list[Vote]]]] = {}
-        for one, cover, received in zip(coordinators, covers, votes, strict=True):
-            for to in cover:
-                _to, changes, receivers = by_range.setdefault(to.id, (to, [], []))
-                changes.append(one.question(to.start, to.end))
-                receivers.append(received)
-        asked = [(to, self._ask(to, Changes(changes)), receivers) for to, changes, receivers in by_range.values()]
-        for to, future, receivers in asked:
-            if isinstance(result := await future, Votes):
-                for received, vote in zip(receivers, result.votes, strict=True):
-                    received.extend([vote] if vote else ())
-            else:
-                self._redirect(to, result if isinstance(result, Report) else None)
-        rounds = zip(coordinators, covers, votes, strict=True)
-        return [one for one, cover, received in rounds if 0 < len(received) == len(cover) and one.advance(received)]
-
     async def _resolve_all(self, coordinators: list[Coordinator]) -> None:
-        for coordinator in await self._round_for_all(coordinators):
+        for coordinator in await self.courier.round_for_all(coordinators):
             self._after_resolve(coordinator)
         for coordinator in coordinators:
             if not coordinator.is_resolved:
                 self._shared.spawn(self._resolve(coordinator))
 
-    async def _outlast(self, time: int, *, is_commit: bool = False) -> None:
+    async def outlast(self, time: int, *, is_commit: bool = False) -> None:
         """Wait until a time has certainly passed, so that any later snapshot includes it (Spanner's commit wait)."""
-        while (early_us := time + 1 - self.clock.earliest()) > 0:
+        while self.clock.error_us and (early_us := time + 1 - self.clock.earliest()) > 0:
             if early_us * 1_000 > self._shared.context.config.request_timeout:
                 why = f"a commit time is {early_us / SECOND_US:,.1f} s ahead, so a clock has exceeded clock_error_ms"
                 raise TimedOut(f"{why}; the transaction has committed") if is_commit else Unreachable(why)
@@ -454,7 +355,7 @@ class Gateway:
         with contextlib.suppress(Unreachable):  # the leaders of the ranges call `recover`
             if coordinator.is_undecided:
                 await self._ask_for_outcome(coordinator)
-            if await self._round(coordinator):
+            if await self.courier.round(coordinator):
                 self._after_resolve(coordinator)
 
     def _after_resolve(self, coordinator: Coordinator) -> None:
@@ -482,7 +383,7 @@ class Gateway:
             keys, group = split_group(keys)
             try:
                 with contextlib.suppress(Unreachable):
-                    if await self._round(coordinator := Coordinator(transaction, keys, group=group)):
+                    if await self.courier.round(coordinator := Coordinator(transaction, keys, group=group)):
                         await self._resolve(coordinator)
             finally:
                 del self._recovering[transaction]
@@ -495,7 +396,7 @@ class Gateway:
         settled, self._settled = self._settled, {}
         for start, ids in settled.items():
             if report := self._shared.directory.find(start):
-                self.tell(report, Forget(ids))
+                self.courier.tell(report, Forget(ids))
 
 
 def _key_before(end: bytes) -> bytes:

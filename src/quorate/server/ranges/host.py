@@ -4,7 +4,7 @@ Raft is safe however late its timers fire, so sleeping affects only liveness. Th
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, cast
 
@@ -53,6 +53,10 @@ class Shared:
     def election_timeout(self) -> int:
         """The unit of all waits for other nodes, ns."""
         return milliseconds(self.context.config.timing.election_timeout_ms)
+
+    def keep(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Like `spawn`, but start the work again after each exception."""
+        self.spawn(self.context.env.background.until_done(work, f"{work.__qualname__} of {self.name}"))
 
     def now(self) -> Instant:
         """Return the monotonic time."""

@@ -134,7 +134,7 @@ class JointCommit:
                     _finish(units, {})
                     return await self._after_objection(unit, vote)
             for unit in units:  # before the group shows its part to any client
-                await unit.clients.gateway.wait_for_votes(_prepared(unit).time)
+                await unit.clients.gateway.outlast(_prepared(unit).time)
         except DefiniteError:
             _finish(units, {})
             raise
@@ -199,7 +199,7 @@ class JointCommit:
         for unit, one in zip(units, prepared, strict=True) if is_own else ():
             for part in unit.parts:
                 part.is_claimed &= part.commit.owner != unit.commit.owner  # the ranges have released the keys
-            await unit.clients.gateway.wait_for_commit(times[one.id])
+            await unit.clients.gateway.outlast(times[one.id], is_commit=True)
         return _final(reply, note if is_own or self._key is None else None)
 
     def _decision(self, prepared: list[decisions.Prepared], note: _Note) -> list[bytes]:

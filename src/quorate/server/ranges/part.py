@@ -14,22 +14,21 @@ from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
 from quorate.protocols.ordering import PeerBusy, PeerLost, Read
 from quorate.protocols.raft import AppendEntries, RequestVote
-from quorate.protocols.transactions import END, RESERVED, expired_keys
+from quorate.protocols.transactions import END, RESERVED
 from quorate.replication import last_admission
 from quorate.server.checkpoints import Throttle
 from quorate.server.config import Keyspace
 from quorate.server.majorities import missing_majority
 from quorate.server.part import JointRequest, KeyspacePart, PartContext, Seat
 from quorate.server.ranges import subscription
+from quorate.server.ranges.chores import Chores
 from quorate.server.ranges.clients import Clients
 from quorate.server.ranges.copies import FIRST_RANGE, Copies
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Answer, Ask, Exchange, Keep, Missing, Move, Note, Piece, Survey, Vitals
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
-from quorate.server.ranges.index_builder import IndexBuilder
 from quorate.server.ranges.joint import JointCommit, commit_together
-from quorate.server.ranges.page_sweeper import PageSweeper
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.ranges.shared_commits import SharedCommits
 from quorate.server.ranges.steward import Steward
@@ -43,10 +42,6 @@ _VISIT_COUNT: Final = 16
 _WAKE_COUNT_MIN: Final = 4
 _WAKE_COUNT_MAX: Final = 100
 _BALANCE_INTERVAL_S: Final = 1.0
-_EXPIRY_INTERVAL_S: Final = 0.5
-_CATALOG_INTERVAL: Final = seconds(60)
-_SWEEP_PAUSE_S: Final = 0.002
-_HELD_PAUSE_S: Final = 0.05
 _RELEASE_TIMEOUT: Final = seconds(60)
 
 
@@ -65,16 +60,15 @@ class RangesPart(KeyspacePart):
         self.gateway = Gateway(self.shared, self.replicas)
         self._clients = Clients(self.shared, self.gateway, name)
         self._joint_commits = SharedCommits(self.shared, self.gateway, commit_together)
-        self._page_sweeper = PageSweeper(self.shared, self.gateway, self.replicas, self._pause)
+        self._chores = Chores(self.shared, self._clients, self.replicas, lambda: self.is_moving_in)
         self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
         self._steward = Steward(self.shared)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._lock = asyncio.Lock()
-        self._is_running = self._is_sweeping = False
-        # Ranges to visit, to wake and to sweep, in this order each.
+        self._is_running = False
+        # Ranges to visit and to wake, in this order each.
         self._to_visit: Iterator[int] = iter(())
         self._to_wake: dict[int, None] = {}
-        self._to_sweep: dict[Upkeep, None] = {}
 
     # -- life --------
 
@@ -84,8 +78,8 @@ class RangesPart(KeyspacePart):
         self.copies.on_split, self.copies.on_removed = self._on_split, self._on_removed
         for range_id in self.copies.held:
             self._start_replica(range_id)
-        for work in (self._balance, self._expire, self._build_local_indexes, self._build_global_indexes):
-            self._keep(work)
+        self.shared.keep(self._balance)
+        self._chores.start()
 
     def _start_replica(self, range_id: int) -> RangeReplica:
         replica = self.replicas[range_id] = RangeReplica(self.shared, range_id, self._transfers.send)
@@ -121,14 +115,7 @@ class RangesPart(KeyspacePart):
         if not self._is_running:
             work.close()
             return
-        self._hold(self.context.env.background.spawn(work, f"task of keyspace {self.name}"))
-
-    def _keep(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        if self._is_running:
-            self._hold(self.context.env.background.keep(work, f"{work.__qualname__} of {self.name}"))
-
-    def _hold(self, task: asyncio.Task[None]) -> None:
-        self._tasks[task] = None
+        self._tasks[task := self.context.env.background.spawn(work, f"task of keyspace {self.name}")] = None
         task.add_done_callback(self._tasks.pop)
 
     def halt(self) -> None:
@@ -276,57 +263,10 @@ class RangesPart(KeyspacePart):
                 if upkeep := self.upkeeps.get(range_id):
                     upkeep.look()
                     if upkeep.needs_sweep:
-                        self._to_sweep[upkeep] = None
+                        self._chores.to_sweep[upkeep] = None
         except StorageError as cause:
             self.context.fail(cause)
-        if not self._is_sweeping:
-            self._is_sweeping = True
-            self._keep(self._sweep)
-
-    async def _pause(self) -> None:
-        """Wait between two steps of background work that changes the table."""
-        await asyncio.sleep(_SWEEP_PAUSE_S)
-        while self._throttle.is_held():  # noqa: ASYNC110  (it ends with time, too)
-            await asyncio.sleep(_HELD_PAUSE_S)
-
-    async def _sweep(self) -> None:
-        while self.copies.maybe_erase():
-            await self._pause()
-        for upkeep in list(self._to_sweep):
-            for _ in upkeep.sweep():
-                await self._pause()
-            del self._to_sweep[upkeep]
-        self._is_sweeping = False
-
-    async def _expire(self) -> None:
-        """Delete the expired keys and unused pages of the ranges that this node leads, with ordinary transactions."""
-        while True:
-            await asyncio.sleep(_EXPIRY_INTERVAL_S)
-            if self.is_moving_in:
-                continue
-            self._page_sweeper.look()
-            for keys in expired_keys(self.copies.table, self.exchange.clock.now() // 1_000):
-                await self._clients.expire([key for key in keys if self._leads(key)])
-                await asyncio.sleep(_SWEEP_PAUSE_S)
-
-    def _leads(self, key: bytes) -> bool:
-        report = self.shared.directory.find(key)
-        return report is not None and report.id in self.replicas and self.replicas[report.id].is_leader
-
-    async def _build_local_indexes(self) -> None:
-        while self.copies.table.maybe_build():
-            await self._pause()
-
-    async def _build_global_indexes(self) -> None:
-        """Apply the declaration of this node while it leads the cluster."""
-        builder, due = IndexBuilder(self.gateway, self.keyspace.indexed_fields("global")), 0
-        while True:
-            await asyncio.sleep(_BALANCE_INTERVAL_S)
-            with contextlib.suppress(OperationError):
-                while self.context.cluster.is_leader and self.shared.now() >= due:
-                    if not await builder.maybe_step():
-                        due = self.shared.now() + _CATALOG_INTERVAL
-                    await asyncio.sleep(_SWEEP_PAUSE_S)
+        self._chores.look()
 
     def adapt_to_space(self) -> None:
         """Transfer leadership to nodes with enough disk space, if this one is short of it."""

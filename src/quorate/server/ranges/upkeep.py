@@ -270,7 +270,7 @@ class Upkeep:
         elif left is not None and left.epoch == state.frozen_for:
             rows = replica.machine.versions.export(state.start, state.end)
             taken = take_rows(rows, _MERGE_BYTES_MAX)
-            self._gateway.tell(left, Absorb(STATES.encode(state), None if next(rows, None) else taken))
+            self._gateway.courier.tell(left, Absorb(STATES.encode(state), None if next(rows, None) else taken))
 
     # -- moves --------
 
