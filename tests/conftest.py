@@ -53,6 +53,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell starts background jobs with SIGINT ignored, and the programs that tests interrupt would inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    for name in [name for name in os.environ if name.startswith("QUORATE_")]:  # they may name a cluster in production
+        del os.environ[name]
     forks.install()
     searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
