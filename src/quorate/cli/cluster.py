@@ -55,7 +55,7 @@ def status(access: Access) -> None:
         peers = " ".join(f"{peer['node']}{'' if peer['reachable'] else '(away)'}" for peer in info["peers"])
         table.add_row(
             str(info["node"]),
-            info["role"],
+            info.get("standing") or info["role"],
             str(info["term"]),
             f"{info['leader'] or '?'} {info['leader_address'] or ''}" if info.get("has_leader", True) else "-",
             str(info["commit_index"]),

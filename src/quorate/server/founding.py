@@ -35,7 +35,7 @@ from quorate.kernel.errors import ConfigError, Corrupt, DiskFull, ForeignData, S
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.replication import HELLOS, NOT_YET, Admission, Hello, Kind, Origin, last_admission, remind
 from quorate.server.formats import Formats
-from quorate.server.members import REPLACED, Members
+from quorate.server.members import REPLACED, Members, removed_nodes
 from quorate.server.part import PartContext
 from quorate.storage import REMEDY, read_all, replace_all
 from quorate.store import NodeInfo
@@ -49,6 +49,11 @@ _MAGIC: Final = b"QRFOUND1"
 _SIGHTING_SPAN: Final = seconds(5)
 """A founder that greeted longer ago may have its own directory back."""
 _SUPERSEDED: Final = f"the cluster no longer accepts this data directory, which is damaged or outdated. {REMEDY}"
+_OF_REMOVED: Final = -2
+"""The directory of a removed node in greetings. It gets no more entries, so only a greeting can tell it."""
+_REMOVED_COUNT_MAX: Final = 64
+_ALONE_SPAN: Final = seconds(10)
+_REMOVED: Final = "this node was removed from its cluster; stop it. To return, it needs a new id and an empty directory"
 _LOST: Final = (
     f"{REPLACED}. A node that is new needs join = true. To begin a new cluster, stop all old nodes before you empty "
     "their directories"
@@ -96,6 +101,8 @@ class Founding:
         self.on_changed: Callable[[], None] = lambda: None
         # The new directory of each member that asks for an admission, and when it last did.
         self.petitions: dict[NodeId, tuple[int, Instant]] = {}
+        self.is_removed = False
+        self._linked_at = context.env.clock.now()
         # Why this node must not found a cluster, if that is known without its directory.
         self._why_not_new = ""
         self._context = context
@@ -142,6 +149,8 @@ class Founding:
     @property
     def refusal(self) -> str | None:
         """Why this node serves no requests; None if it does."""
+        if self.is_removed:
+            return _REMOVED
         if self._record.origin.has_lost_data:
             return f"its peers refuse it, as after a lost disk: {_LOST}"
         if self.cluster_id is not None:
@@ -192,10 +201,15 @@ class Founding:
             info.leader, info.lacks_quorum, info.why_no_leader = None, False, refusal
 
     def look(self) -> None:
-        """Remind the members that should connect to this node, unless they know it from their configuration."""
-        links, config = self._context.links, self._context.config
+        """Remind the members that should connect to this node. A founder only does so to learn of its removal."""
+        links, config, now = self._context.links, self._context.config, self._context.env.clock.now()
         is_founder = self._node in self._record.origin.directories and not config.join
-        if self.cluster_id is None or is_founder or config.audit or links.is_isolated:
+        if links.peer_directories():
+            self._linked_at = now
+        is_expected = self._members.first.configuration.is_voter(self._node) and now < self._linked_at + _ALONE_SPAN
+        if self.cluster_id is None or (is_founder and is_expected):
+            return
+        if config.audit or links.is_isolated or self.is_removed:
             return
         self._reminders = {node: task for node, task in self._reminders.items() if not task.done()}
         for node, address in self._members.addresses().items():
@@ -206,7 +220,14 @@ class Founding:
     def _needs_reminder(self, node: NodeId, hello: Hello) -> bool:
         if hello.node == node and hello.cluster == self._context.links.cluster:
             self._note_petition(hello)
+            self._note_removal(hello)
         return hello.condition.is_rejoining or self._why_stray(hello) is not None
+
+    def _note_removal(self, hello: Hello) -> None:
+        is_named = hello.origin.directories.get(self._node) == _OF_REMOVED
+        if is_named and hello.origin.cluster_id == self.cluster_id and not self.is_removed:
+            self.is_removed = True
+            log.error("node %d: %s", self._node, _REMOVED)
 
     # -- admissions --------
 
@@ -254,6 +275,7 @@ class Founding:
         stored = self._record.origin
         known = {} if self.cluster_id is None else self._members.directories() | stored.directories
         known |= {node: one.directory for node, one in stored.admissions.items()}
+        known |= dict.fromkeys(removed_nodes(self._members)[-_REMOVED_COUNT_MAX:], _OF_REMOVED)
         return replace(stored, cluster_id=self.cluster_id, directories=known)
 
     def _why_stray(self, hello: Hello) -> str | None:
@@ -270,6 +292,9 @@ class Founding:
         """Handle a greeting, also that of a stranger, and return why the peer is refused."""
         if self._context.config.audit:
             return None
+        self._note_removal(hello)
+        if self.is_removed:
+            return f"node {self._node}: {_REMOVED}"
         if self._is_admitted_by(hello):
             self._formats.forget()
             self._enter(hello.origin)

@@ -39,6 +39,13 @@ REPLACED: Final = (
 )
 
 
+def removed_nodes(members: "Members") -> list[NodeId]:
+    """Return the nodes that were removed, sorted."""
+    table = members.query([b"HGETALL", _KEY])
+    pairs = table.items() if isinstance(table, dict) else ()
+    return sorted(NodeId(int(node)) for node, text in pairs if isinstance(node, bytes) and text == _REMOVED.encode())
+
+
 class Members:
     """The members of the cluster, and the settings that all nodes share (`Cluster`).
 

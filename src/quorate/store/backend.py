@@ -127,6 +127,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     # Why clients should use another node; and what else the cluster is repairing, or cannot repair.
     ailments: list[str] = []
     repairs: list[str] = []
+    # "spare" or "removed". People see it in place of `role`, whose values programs rely on.
+    standing: str = ""
     # The state of the backups in words, the newest time that they can restore, and what fails; empty without backups.
     backups: str = ""
     restorable_ms: int = 0

@@ -117,6 +117,8 @@ def plant_any_snapshot(patch):
 
 @pytest.mark.parametrize("plant", [None, plant_no_floor, plant_any_snapshot])
 def test_an_admitted_node_does_not_form_a_majority_with_one_that_is_far_behind(monkeypatch, plant):
+    # Greetings name only some of the removed nodes, so safety must not depend on them.
+    monkeypatch.setattr("quorate.server.founding.removed_nodes", lambda _members: [])
     if plant:
         plant(monkeypatch)
     caught = pytest.raises(AssertionError, match="two clusters") if plant else contextlib.nullcontext()

@@ -24,6 +24,7 @@ def test_two_spares_take_the_places_of_two_lost_leaders_in_turn():
         for node in (4, 5):
             bed.members("SPARE", *bed.addresses(node))
         bed.write(1)
+        assert [bed.node(node).info().standing for node in (3, 4)] == ["", "spare"]
         assert bed.ask(bed.leader() % 3 + 1, "WAIT", "0", "1") == 1
         for spare_count in (1, 0):
             bed.host_of(lost := bed.leader()).crash()
@@ -49,6 +50,21 @@ def test_one_command_replaces_the_leader(is_running):
         bed.until(bed.is_healed)
         assert holders(bed) == {tuple(sorted({1, 2, 3, 4} - {old}))}
         bed.check(4)
+
+
+@pytest.mark.parametrize(("old", "is_running"), [(1, True), (3, True), (3, False)])
+def test_a_replaced_node_says_that_it_was_removed(old, is_running, caplog):
+    """No member connects to it any longer, and the node with the highest id does not connect to them."""
+    with running(3, 1, keyspaces={}, group_count=1) as bed:
+        if not is_running:
+            bed.host_of(old).crash()
+        bed.members("REPLACE", old, *bed.addresses(4))
+        if not is_running:
+            bed.host_of(old).restart()
+        bed.wait(1)
+        bed.until(lambda: "was removed from its cluster" in bed.problems(old), 3 if is_running else 12)
+        assert [node for node in bed.live() if bed.node(node).info().standing] == [old]
+        assert f"node {old}: this node was removed" in caplog.text
 
 
 @pytest.mark.parametrize("case", ["no majority", "others reach it", "spare is down", "spare is elsewhere"])

@@ -69,7 +69,7 @@ function showNodes({ node }) {
   byId("nodes").replaceChildren(shape("svg", { viewBox: `0 0 ${width} 180` },
     ...node.peers.map((one, at) => shape("path", { class: role(one), d: `M${width / 2} 50C${width / 2} 90 ${x(at)} 55 ${x(at)} 94` })),
     ...node.peers.map((one, at) => disc(one.node, role(one), one.address.replace(/(.{20}).{2,}/, "$1…"), x(at), 116, [0, 40])),
-    disc(node.node, node.role, "this node", width / 2, 28, [62, -3])));
+    disc(node.node, node.standing || node.role, "this node", width / 2, 28, [62, -3])));
 }
 
 function showDrills({ drill, has_names, node }) {

@@ -105,7 +105,7 @@ class Healer:
         """Yield what is wrong with this node, and whether clients should use another one."""
         context, are_others_better = self._context, self._are_others_better
         own = context.links.conditions[context.env.node]
-        if own.is_rejoining:
+        if own.is_rejoining or self._founding.is_removed:
             refusal = self._founding.refusal
             yield refusal or "this node is getting its keyspaces back from its peers", True
         if own.is_damaged:
@@ -138,6 +138,7 @@ class Healer:
         info.repairs += [f"the copies of {name} differ, and no majority agrees" for name in scrubber.disputed]
         info.repairs += obstacles
         own = links.conditions[info.node]
+        info.standing = "removed" if self._founding.is_removed else "spare" * (info.node in self.replacements.spares())
         info.counters |= {
             "disk_is_slow": int(own.is_slow),
             "data_is_damaged": int(own.is_damaged or bool(scrubber.disputed)),
