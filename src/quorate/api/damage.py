@@ -4,22 +4,37 @@ They may be the best copy that is left. So they stay in place until the other me
 without them (`server/healing/petition.py`).
 """
 
+import asyncio
 import contextlib
+import faulthandler
 import logging
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from quorate.kernel.errors import Corrupt, StorageError
-from quorate.runtime import Certificates, lock_any_directory, read_identity, real_env, replace_file, sync_directory
+from quorate.kernel.errors import Corrupt, ForeignData, StorageError
+from quorate.runtime import (
+    Certificates,
+    DirectoryLock,
+    has_identity,
+    lock_any_directory,
+    lock_entrance,
+    read_identity,
+    real_env,
+    replace_file,
+    sync_directory,
+)
 from quorate.server import Config, Node, petition
+from quorate.storage import inspect_lmdb, is_device_error, log_owners
 
 log = logging.getLogger("quorate.healing")
 
 _NOTE: Final = "found-damage"
+_CRASH: Final = "crash"
 _ASIDE: Final = "damaged"
 _REPLICATED: Final = (
-    *("log", "state", "has-state", "founding", "groups", "routing.json", "first-release.json", "identity.json"),
+    *("identity.json", "log", "state", "has-state", "founding", "groups", "routing.json", "first-release.json"),
     "extent",  # last: without the log it counts as damage, so the next start completes an interrupted move
 )
 _FORMAT: Final = 4
@@ -28,6 +43,30 @@ _FORMAT: Final = 4
 def has_damage_note(config: Config) -> bool:
     """Return whether a node has stopped because of damage that its next start tries to repair."""
     return (Path(config.data) / _NOTE).exists()
+
+
+@contextlib.contextmanager
+def recording_crashes(directory: Path) -> Iterator[None]:
+    """Leave a note if this process gets a fatal signal. LMDB maps its file, so that is how it reports a bad sector."""
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # a node must start on a full disk
+            faulthandler.enable(stack.enter_context((directory / _CRASH).open("wb")))
+            stack.callback(_discard, directory / _CRASH)
+            stack.callback(faulthandler.disable)
+        yield
+
+
+def _discard(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        path.unlink()
+
+
+def _take_text(path: Path) -> str:
+    with contextlib.suppress(OSError):
+        if text := path.read_text(encoding="utf-8", errors="replace"):
+            _discard(path)
+            return text
+    return ""
 
 
 class DamagedDirectory:
@@ -56,18 +95,43 @@ class DamagedDirectory:
             with contextlib.suppress(StorageError):
                 replace_file(self._directory / _NOTE, str(cause).encode())
 
+    async def enter(self) -> DirectoryLock:
+        """Wait for a command that reads the directory, and keep the next one out until the result is closed."""
+        is_reported = False
+        while (lock := lock_entrance(self._directory, is_visitor=False)) is None:
+            if not self._config.listen.peer:  # an application must not hang in `quorate.open`
+                raise ForeignData(f"{self._directory} is in use by another process; stop that process first")
+            if not is_reported:
+                log.warning("waiting for `quorate doctor` or `quorate backup`, which is reading %s", self._directory)
+            is_reported = True
+            await asyncio.sleep(0.1)
+        return lock
+
     def take_note(self) -> str | None:
-        """Remove the note of the last run, and return it."""
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            text = (self._directory / _NOTE).read_text(encoding="utf-8", errors="replace")
-            (self._directory / _NOTE).unlink()
+        """Remove the notes of the last run, and return the damage that has ended it."""
+        if text := _take_text(self._directory / _NOTE):
             self._has_peers = True
             return text
+        if text := _take_text(self._directory / _CRASH):
+            log.error("the last run of this node has crashed: %s", text)
+            if self._has_peers and self._can_heal():
+                return next(filter(None, map(inspect_lmdb, sorted(self._directory.glob("state/*-*")))), None)
         return None
 
+    def is_damage(self, cause: StorageError | OSError) -> bool:
+        """Return whether a start has failed because of damage, and not because of a mistake or of permissions."""
+        if not isinstance(cause, ForeignData):
+            return isinstance(cause, Corrupt) or is_device_error(cause)
+        has_log = any(self._directory.glob("log/*.wal"))
+        return has_log and not has_identity(self._directory, self._config.node_id, self._config.cluster)
+
     def _can_heal(self) -> bool:
-        config, found = self._config, read_identity(self._directory)
-        is_own = found is None or (found["node"], found["cluster"]) == (config.node, config.cluster)
+        config, found = self._config, None
+        with contextlib.suppress(ForeignData, OSError):
+            found = read_identity(self._directory)
+        # The log has a checksum of its owner, so it counts more than the identity file.
+        owners = log_owners(self._directory) or ([(found["node"], found["cluster"])] if found else [])
+        is_own = all(owner == (config.node, config.cluster) for owner in owners)
         is_older = found is not None and found["format"] in range(_FORMAT) and "checksum" not in found
         return config.design.name == "raft" and is_own and not is_older
 

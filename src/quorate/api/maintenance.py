@@ -17,7 +17,7 @@ from quorate.kernel.errors import Corrupt, ForeignData, QuorateError, StorageErr
 from quorate.protocols.leaderless import canonical
 from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RECORDS, Append, HardState
-from quorate.runtime import lock_directory, read_identity, real_env, worker
+from quorate.runtime import lock_directory, lock_entrance, read_identity, real_env, worker
 from quorate.server import (
     check_cells,
     decoded,
@@ -65,16 +65,17 @@ def owned(directory: Path) -> Iterator[dict[str, object]]:
         inside = min(directory.glob("*/identity.json"), default=None)
         advice = f"; try {inside.parent}" if inside else ""
         raise UsageError(f"{directory} is not a node's data directory{advice}")
-    try:
-        lock = lock_directory(directory, node=NodeId(int(str(identity["node"]))), cluster=str(identity["cluster"]))
-    except ForeignData as cause:
-        if isinstance(cause.__cause__, BlockingIOError):
-            raise UsageError(f"{cause}. To save a running cluster, use `quorate backup create`") from cause
-        raise
-    try:
-        yield identity
-    finally:
-        lock.close()
+    if (entrance := lock_entrance(directory, is_visitor=True)) is None:
+        raise UsageError(f"{directory} is in use by another process; try again when that has ended")
+    with contextlib.closing(entrance):
+        try:
+            lock = lock_directory(directory, node=NodeId(int(str(identity["node"]))), cluster=str(identity["cluster"]))
+        except ForeignData as cause:
+            if isinstance(cause.__cause__, BlockingIOError):
+                raise UsageError(f"{cause}. To save a running cluster, use `quorate backup create`") from cause
+            raise
+        with contextlib.closing(lock):
+            yield identity
 
 
 def examine(directory: Path, console: Console) -> bool:

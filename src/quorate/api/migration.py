@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.kernel.errors import DiskFull, ForeignData, OperationError, StorageError
+from quorate.kernel.errors import Corrupt, DiskFull, OperationError, StorageError
 from quorate.runtime import read_identity, replace_file, sync_directory, worker, write_identity
 from quorate.server import Config, Node, Placement
 from quorate.storage import FIRST_STATE_FORMAT, LMDBBase, first_state, state_format
@@ -44,13 +44,13 @@ class FirstSettings(msgspec.Struct, frozen=True):
 
 
 def read_settings(directory: Path) -> FirstSettings:
-    """Return the recorded settings of a directory. Raise ForeignData if their file is invalid."""
+    """Return the recorded settings of a directory. Raise Corrupt if their file is invalid."""
     try:
         return msgspec.json.decode((directory / SETTINGS_FILE).read_bytes(), type=FirstSettings)
     except (FileNotFoundError, NotADirectoryError):
         return FirstSettings()
-    except msgspec.DecodeError as cause:
-        raise ForeignData(f"{directory / SETTINGS_FILE} is not valid: {cause}") from cause
+    except (msgspec.DecodeError, UnicodeDecodeError) as cause:
+        raise Corrupt(f"{directory / SETTINGS_FILE} is not valid: {cause}") from cause
 
 
 def write_settings(directory: Path, settings: FirstSettings) -> None:

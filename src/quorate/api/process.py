@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from quorate import __version__
 from quorate.api.config_file import load_config
-from quorate.api.damage import DamagedDirectory, has_damage_note
+from quorate.api.damage import DamagedDirectory, has_damage_note, recording_crashes
 from quorate.api.later_members import LaterMembersNote, listening_span
 from quorate.api.lifecycle import Lifecycle, open_certificates
 from quorate.api.local_configs import (
@@ -62,14 +62,13 @@ log = logging.getLogger("quorate.process")
 def _check_group_count(directory: Path, config: Config) -> None:
     """Store the number of groups. Raise ConfigError if it has changed, because keys would map to other groups."""
     path = directory / "groups"
+    found = len(list(directory.glob("state/group-*")))
     if not path.exists():
-        state = directory / "state"
-        found = len(list(state.glob("group-*"))) if state.is_dir() else 0
         new = path.with_suffix(".new")
         new.write_text(f"{found or config.group_count}\n", encoding="utf-8")
         new.replace(path)
     text = path.read_text(encoding="utf-8", errors="replace").strip()
-    if not text.isdecimal() or not int(text):
+    if not text.isdecimal() or not int(text) or found == config.group_count != int(text):
         raise Corrupt(f"{path} is damaged; delete it, and start the node with the group_count of its last run")
     if text != str(config.group_count):
         raise ConfigError(
@@ -106,7 +105,9 @@ def _require_files(node: Node) -> None:
         base.require_undamaged()
 
 
-async def serve_real(config: Config, certificates: Certificates | None = None, why_not_new: str = "") -> Server:
+async def serve_real(
+    config: Config, certificates: Certificates | None = None, why_not_new: str = "", *, owns_process: bool = False
+) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
     Raises:
@@ -116,25 +117,29 @@ async def serve_real(config: Config, certificates: Certificates | None = None, w
     """
     certificates = certificates or open_certificates(config)
     damage = DamagedDirectory(config, certificates, has_grown=bool(why_not_new))
-    if (noted := damage.take_note()) is not None:
-        await damage.maybe_set_aside(noted)
-    try:
-        server = await _start(config, certificates, why_not_new or damage.why_not_new)
-    except Corrupt as cause:
-        if noted is not None or not await damage.maybe_set_aside(str(cause)):
-            raise
-        server = await _start(config, certificates, damage.why_not_new)
+    start = partial(_start, config, certificates, owns_process=owns_process)
+    with contextlib.closing(await damage.enter()):
+        if (noted := damage.take_note()) is not None:
+            await damage.maybe_set_aside(noted)
+        try:
+            server = await start(why_not_new or damage.why_not_new)
+        except (StorageError, OSError) as cause:
+            if noted is not None or not damage.is_damage(cause) or not await damage.maybe_set_aside(str(cause)):
+                raise
+            server = await start(damage.why_not_new)
     server.node.failed.add_done_callback(lambda _failed: damage.maybe_note(server.node))
     return server
 
 
-async def _start(config: Config, certificates: Certificates | None, why_not_new: str) -> Server:
+async def _start(config: Config, certificates: Certificates | None, why_not_new: str, *, owns_process: bool) -> Server:
     config = fit_process(config)
     directory = Path(config.data).absolute()  # noqa: ASYNC240  (an application may change its working directory)
     env = real_env(config.node_id, directory)
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)
+    if owns_process:
+        held.enter_context(recording_crashes(directory))
     env = share_process(env, config, held)
     try:
         total_bytes = shutil.disk_usage(directory).total
@@ -181,7 +186,7 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     allow_all_clients(config)
     certificates = open_certificates(config)
     note = LaterMembersNote(config, path)
-    server = await serve_real(config, certificates, note.why_not_new)
+    server = await serve_real(config, certificates, note.why_not_new, owns_process=True)
     server.node.on_look.append(partial(note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()

@@ -6,9 +6,11 @@ from quorate.runtime.clock import RealClock
 from quorate.runtime.crowded_clock import CrowdedClock
 from quorate.runtime.directory import (
     DirectoryLock,
+    has_identity,
     is_directory_in_use,
     lock_any_directory,
     lock_directory,
+    lock_entrance,
     read_formats,
     read_identity,
     replace_file,
@@ -47,6 +49,7 @@ __all__ = [
     "fitting_connection_count",
     "following_context",
     "free_address",
+    "has_identity",
     "input_lines",
     "is_directory_in_use",
     "keep_from_children",
@@ -54,6 +57,7 @@ __all__ = [
     "loadable_pem",
     "lock_any_directory",
     "lock_directory",
+    "lock_entrance",
     "make_certificates",
     "new_loop",
     "no_thread",

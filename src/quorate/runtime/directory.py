@@ -91,6 +91,35 @@ def lock_any_directory(directory: Path) -> DirectoryLock:
     return DirectoryLock(descriptor)
 
 
+def lock_entrance(directory: Path, *, is_visitor: bool) -> DirectoryLock | None:
+    """Take the lock that comes before `lock_directory`; return None if it is not free.
+
+    Commands such as `doctor` are visitors, and hold it until they end. Nodes share it while they start. So a node can
+    wait for a visitor, and still be refused at once by another node.
+    """
+    lock = DirectoryLock(-1)
+    try:
+        lock = DirectoryLock(descriptor := os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+        fcntl.flock(descriptor, (fcntl.LOCK_EX if is_visitor else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+    except OSError as cause:  # the directory may be new, and NFS cannot lock one
+        lock.close()
+        return None if isinstance(cause, BlockingIOError) else lock
+    return lock
+
+
+def has_identity(directory: Path, node: NodeId, cluster: str) -> bool:
+    """Return whether the identity file is undamaged and names this node. Its format may be too new."""
+    try:
+        found = read_identity(directory) or {}
+    except ForeignData:
+        return False
+    initial, required = found.get("initial_format", 1), found.get("format")
+    if not isinstance(initial, int) or not isinstance(required, int):
+        return False
+    is_own = (found["node"], found["cluster"]) == (node, cluster)
+    return is_own and found.get("checksum") in (None, _checksum(initial, required))
+
+
 def _require_no_log(directory: Path) -> None:
     if any(directory.glob("log/*.wal")):
         raise Corrupt(f"{directory / IDENTITY} is missing, so the format of the log is unknown. {_REMEDY}")

@@ -9,11 +9,12 @@ from quorate.storage.base import (
     Snapshot,
     Usage,
     checkpoint_any,
+    is_device_error,
     restore_chunks,
 )
 from quorate.storage.chunks import ChunkReader, chunks_of, next_stream, read_stream, split_chunks, split_streams
 from quorate.storage.diskbase import DiskBase
-from quorate.storage.doctor import inspect, inspect_lmdb
+from quorate.storage.doctor import inspect, inspect_lmdb, log_owners
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
 from quorate.storage.inventory import note_state, require_states
 from quorate.storage.lmdbbase import LMDBBase
@@ -52,6 +53,8 @@ __all__ = [
     "first_state",
     "inspect",
     "inspect_lmdb",
+    "is_device_error",
+    "log_owners",
     "next_stream",
     "note_state",
     "read_all",

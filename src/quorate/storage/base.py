@@ -1,6 +1,7 @@
 """The interface of a base, which stores applied state on disk."""
 
 import asyncio
+import errno
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
@@ -149,3 +150,10 @@ async def restore_chunks(base: Base, chunks: Iterable[bytes]) -> None:
 def pairs_of(changes: Changes) -> Iterator[tuple[bytes, bytes | None]]:
     """Yield changes as pairs."""
     return iter(changes.items() if isinstance(changes, Mapping) else changes)
+
+
+def is_device_error(error: BaseException | None) -> bool:
+    """Return whether an error comes from a bad sector, or from a checksum of the file system."""
+    if isinstance(error, OSError):
+        return errno.errorcode.get(error.errno or 0) in ("EIO", "EBADMSG", "EUCLEAN")
+    return error is not None and is_device_error(error.__cause__)

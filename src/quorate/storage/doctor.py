@@ -5,10 +5,11 @@ from pathlib import Path
 
 from quorate.env import Disk
 from quorate.kernel.errors import Corrupt, ForeignData, StorageError
+from quorate.storage.blocks import HEADER_BYTES, decode_segment_header
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
 from quorate.storage.lmdbpages import PageFile
 from quorate.storage.lmdbstate import FORMAT, StoredState
-from quorate.storage.lmdbsums import PageSums
+from quorate.storage.lmdbsums import SUMS_NAME, PageSums
 from quorate.storage.lmdbwalks import check_structure
 from quorate.storage.scan import Log
 
@@ -31,6 +32,10 @@ def inspect_lmdb(path: Path) -> str | None:
     This only reads and takes no lock. Checkpoints of a running node can make it report damage that does not exist.
     """
     try:
+        # This file is mapped later, and then a bad sector would end the process.
+        with suppress(FileNotFoundError), (path / SUMS_NAME).open("rb") as sums:
+            while sums.read(1 << 20):
+                pass
         found = state_format(path)
         if found > int(FORMAT):
             return f"{path}: has format {found}, but this version reads up to {int(FORMAT)}; upgrade it"
@@ -62,3 +67,13 @@ def _check(file: PageFile) -> None:
             StoredState(file, check_structure(file)).check_rows()
         raise
     StoredState(file, sums.last.commit).check_rows()
+
+
+def log_owners(directory: Path) -> set[tuple[int, str]]:
+    """Return the node and the cluster in each undamaged header of the log."""
+    owners: set[tuple[int, str]] = set()
+    for path in directory.glob("log/*.wal"):
+        with suppress(OSError), path.open("rb") as file:
+            if header := decode_segment_header(file.read(HEADER_BYTES)):
+                owners.add((header.node, header.cluster))
+    return owners

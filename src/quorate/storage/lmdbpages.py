@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from quorate.kernel.errors import Corrupt, ForeignData
-from quorate.storage.base import REMEDY
+from quorate.storage.base import REMEDY, is_device_error
 
 PAGE: Final = struct.Struct("=Q2xHHH")
 NODE: Final = struct.Struct("=IHH")
@@ -117,8 +117,16 @@ class PageFile:
         """Return pages 0 and 1."""
         return self._commit_at(0), self._commit_at(1)
 
+    def _bytes_at(self, size_bytes: int, offset: int) -> bytes:
+        try:
+            return os.pread(self.descriptor, size_bytes, offset)
+        except OSError as cause:
+            if is_device_error(cause):
+                raise damaged(self.path, f"cannot be read at offset {offset:,}: {cause.strerror}") from cause
+            raise
+
     def _commit_at(self, number: int) -> CommitRecord:
-        data = os.pread(self.descriptor, COMMIT_BYTES, number and self.page_bytes)
+        data = self._bytes_at(COMMIT_BYTES, number and self.page_bytes)
         if len(data) == COMMIT_BYTES and data.startswith(PAGE.pack(number, 8, 0, 0) + _MAGIC + struct.pack("=I", 1)):
             return CommitRecord.decode(data)
         if not number and _MAGIC in {data[12:16], data[24:28], data[19:15:-1]}:
@@ -127,7 +135,7 @@ class PageFile:
 
     def unverified(self, number: int) -> bytes:
         """Return a page as it is."""
-        return os.pread(self.descriptor, self.page_bytes, number * self.page_bytes)
+        return self._bytes_at(self.page_bytes, number * self.page_bytes)
 
     def read(self, number: int) -> bytes:
         """Return a page. Raise Corrupt."""
@@ -136,7 +144,7 @@ class PageFile:
             fetched.add(part)
             part_bytes = _AHEAD_PAGE_COUNT * size_bytes
             os.posix_fadvise(self.descriptor, part * part_bytes, part_bytes, os.POSIX_FADV_WILLNEED)
-        page = os.pread(self.descriptor, size_bytes, number * size_bytes)
+        page = self._bytes_at(size_bytes, number * size_bytes)
         if sums is not None and xxh3_64_intdigest(page) != sums[number]:
             raise damaged(self.path, f"page {number} is damaged (wrong checksum)")
         return page
@@ -148,7 +156,7 @@ class PageFile:
         if flags != IS_LONG:
             return page[offset + 8 : at], page[at : at + row_bytes]
         start = NUMBER.unpack_from(page, at)[0] * self.page_bytes + PAGE.size
-        return page[offset + 8 : at], os.pread(self.descriptor, row_bytes, start)
+        return page[offset + 8 : at], self._bytes_at(row_bytes, start)
 
     def trees(self, commit: CommitRecord, *, is_new: bool = False) -> dict[bytes, "PageTree"]:
         """Return all trees of a commit by name. A new commit has no checksums yet."""

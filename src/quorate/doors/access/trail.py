@@ -18,7 +18,7 @@ import msgspec
 
 from quorate.env import Env, File
 from quorate.kernel import MILLISECOND, seconds
-from quorate.kernel.errors import Corrupt, QuorateError
+from quorate.kernel.errors import Corrupt, DiskError, QuorateError
 
 log = logging.getLogger("quorate.access")
 
@@ -79,7 +79,11 @@ class Trail:
         self._unsynced: File | None = None
         stems = (name.removeprefix(_PREFIX) for name in env.disk.names(_PREFIX))
         self._files = [int(stem) for stem in stems if stem.isdigit() and len(stem) == 12]
-        self._recover()
+        try:
+            self._recover()
+        except DiskError as cause:
+            log.error("the trail continues in a new file: %s", cause)
+            self._number, self._offset = max(self._files, default=0) + FILE_BYTES_MAX, FILE_BYTES_MAX
 
     def _recover(self) -> None:
         while self._files and not self._offset:

@@ -1,7 +1,9 @@
 """Routes: which keys the declared keyspaces claim, and the file in which a node records that between starts."""
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -15,6 +17,7 @@ RECORD_FILE: Final = "routing.json"
 EMBEDDED: Final = "embedded"
 """The name of the cluster of an embedded store."""
 _RECORD_FORMAT: Final = 1
+_CHECKSUM: Final = re.compile(rb',"checksum":(\d{1,10})\}$')
 
 
 class KeyClaim(NamedTuple):
@@ -104,7 +107,9 @@ def read_record(disk: Disk) -> RoutingRecord:
     except FileNotFoundError:
         return RoutingRecord()
     try:
-        record = msgspec.json.decode(file.read(0, file.size_bytes()), type=RoutingRecord)
+        record = msgspec.json.decode(data := file.read(0, file.size_bytes()), type=RoutingRecord)
+        if (found := _CHECKSUM.search(data)) and found[1] != b"%d" % crc32(data[: found.start()]):
+            raise msgspec.DecodeError("wrong checksum")
     except (msgspec.DecodeError, UnicodeDecodeError) as cause:
         raise Corrupt(
             f"{file.name} is damaged ({cause}). Remove it, and start the node with the keyspaces of its last run"
@@ -120,4 +125,5 @@ def read_record(disk: Disk) -> RoutingRecord:
 
 def write_record(disk: Disk, record: RoutingRecord) -> None:
     """Replace the record of a node, atomically and durably."""
-    replace_all(disk, RECORD_FILE, msgspec.json.encode(record))
+    fields = msgspec.json.encode(record).removesuffix(b"}")
+    replace_all(disk, RECORD_FILE, b'%b,"checksum":%d}' % (fields, crc32(fields)))
