@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import quorate.sync
-from quorate.api import load_config, write_local_configs
 from quorate.lab.processes import program
+from quorate.process.config_file import load_config
+from quorate.process.local_configs import write_local_configs
 from quorate.runtime import free_address
 
 SERVICE_COUNT = 100

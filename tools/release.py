@@ -38,7 +38,7 @@ def check_commit(root: Path, version: str) -> None:
         sys.exit(f"commit or remove these changes first:\n{changes}")
     tags = ("git", "tag", "--list", f"v{version}")
     if run(*tags, cwd=root) != run(*tags, "--points-at", "HEAD", cwd=root):
-        sys.exit(f"v{version} is another commit; raise __version__ in src/quorate/__init__.py")
+        sys.exit(f"v{version} is another commit; raise __version__ in src/quorate/version.py")
 
 
 def release_notes(changelog: str, version: str) -> str:
@@ -85,7 +85,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--compiled", action="store_true", help="also build a wheel with compiled checkers")
     is_compiled = parser.parse_args().compiled
-    version = runpy.run_path(str(ROOT / "src" / "quorate" / "__init__.py"))["__version__"]
+    version = runpy.run_path(str(ROOT / "src" / "quorate" / "version.py"))["__version__"]
     check_commit(ROOT, version)
     notes = release_notes((ROOT / "CHANGELOG.md").read_text("utf-8"), version)
     if (ROOT / "dist").exists():

@@ -11,12 +11,17 @@ Example:
 import sys
 from typing import TYPE_CHECKING, Any
 
+from quorate.moved import OldPaths
+from quorate.version import __version__
+
 if sys.flags.optimize:  # assertions check invariants in production too
     raise ImportError("quorate needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
 
 if TYPE_CHECKING:
-    from quorate.api import App, connect, create_backup, join, restore_backup, save_backup
+    from quorate.api import connect, join
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
+    from quorate.backups.online_backup import create_backup
+    from quorate.backups.range_backup import restore_backup, save_backup
     from quorate.client import ClosedError, SessionForgotten, WrongSettings, move_keys, transactional
     from quorate.kernel.errors import (
         BadPayload,
@@ -65,8 +70,9 @@ if TYPE_CHECKING:
         Undo,
     )
     from quorate.sim import simulate
+    from quorate.workers.app import App
 
-__version__ = "0.3.0"
+sys.meta_path.insert(0, OldPaths())
 
 __all__ = [
     "App",
@@ -129,7 +135,9 @@ __all__ = [
 
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
-    "api": ("App", "connect", "create_backup", "join", "open", "restore_backup", "save_backup"),
+    "api": ("connect", "join", "open"),
+    "backups.online_backup": ("create_backup",),
+    "backups.range_backup": ("restore_backup", "save_backup"),
     "client": ("ClosedError", "SessionForgotten", "WrongSettings", "move_keys", "transactional"),
     "resilience": ("Rejected",),
     "services": (
@@ -145,6 +153,7 @@ _PACKAGES = {
         "Undo",
     ),
     "sim": ("simulate",),
+    "workers.app": ("App",),
 }
 
 

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.api import App, SkippingDatabase, SyncSkippingDatabase
     from quorate.sim import World
+    from quorate.workers.app import App
+    from quorate.workers.skipping import SkippingDatabase, SyncSkippingDatabase
 
 # Items per worker, so that a worker that finishes early can take another one; and the minimum of seeds in an item.
 _PARTS_PER_WORKER = 2
@@ -61,7 +62,7 @@ def pytest_load_initial_conftests(
     """Accept the deprecated options, unless a conftest has defined options of the same names."""
     result = yield
     if any(word.partition("=")[0] in _OLD_OPTIONS for word in args):
-        from quorate.deprecated import old_code
+        from quorate.kernel.deprecation import old_code
 
         early_config.stash[_WARNINGS] = old_code("pytest_options").rename(parser, args, _OLD_OPTIONS)
     return result
@@ -294,7 +295,7 @@ def quorate_app() -> "App | None":
 @pytest.fixture
 def quorate_db(quorate_app: "App | None") -> Iterator["SyncSkippingDatabase"]:
     """Provide an empty store whose time can be skipped, for a test that is a plain function."""
-    from quorate.api import open_skipping_sync
+    from quorate.workers.skipping import open_skipping_sync
 
     with open_skipping_sync(quorate_app) as db:
         yield db
@@ -313,7 +314,7 @@ def quorate_async_db(request: pytest.FixtureRequest, quorate_app: "App | None") 
 
 @pytest.fixture
 async def _quorate_anyio_db(quorate_app: "App | None") -> AsyncIterator["SkippingDatabase"]:
-    from quorate.api import open_skipping
+    from quorate.workers.skipping import open_skipping
 
     async with open_skipping(quorate_app) as db:
         yield db
@@ -325,7 +326,7 @@ def _add_asyncio_fixture(config: pytest.Config) -> None:
         return
 
     async def open_async(quorate_app: "App | None") -> AsyncIterator["SkippingDatabase"]:
-        from quorate.api import open_skipping
+        from quorate.workers.skipping import open_skipping
 
         async with open_skipping(quorate_app) as db:
             yield db

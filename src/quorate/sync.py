@@ -50,12 +50,12 @@ from quorate import (
 )
 from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
 from quorate.api import connect_sync as connect
-from quorate.api import create_backup_sync as create_backup
 from quorate.api import join_sync as join
 from quorate.api import move_keys_sync as move_keys
 from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
-from quorate.api import restore_backup_sync as restore_backup
-from quorate.api import save_backup_sync as save_backup
+from quorate.backups.online_backup import create_backup_sync as create_backup
+from quorate.backups.range_backup import restore_backup_sync as restore_backup
+from quorate.backups.range_backup import save_backup_sync as save_backup
 
 __all__ = [
     "BadPayload",

@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from quorate.api import backups, load_config, write_local_configs
+from quorate import backups
 from quorate.lab.processes.programs import program
+from quorate.process.config_file import load_config
+from quorate.process.local_configs import write_local_configs
 from quorate.runtime import free_address
 from tests.sim.test_backups import Bed, simulated
 

@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 import quorate.sync
-from quorate.api import SyncDatabase, serve_real
+from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel import NodeId
 from quorate.kernel.errors import (
@@ -25,6 +25,7 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
+from quorate.process.running import serve_real
 from quorate.protocols.ordering import TransferLeadership
 from quorate.runtime import new_loop
 from quorate.server import Config, Listen

@@ -13,10 +13,12 @@ import pytest
 from msgspec.structs import replace
 
 import quorate.sync
-from quorate.api import damage, load_config, serve_real
-from quorate.api.maintenance import owned
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import ForeignData
+from quorate.process import damage
+from quorate.process.config_file import load_config
+from quorate.process.maintenance import owned
+from quorate.process.running import serve_real
 from quorate.runtime import write_identity
 from tests.contract.conftest import RealCluster
 from tests.contract.test_lost_directories import flip_bit

@@ -13,11 +13,11 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import quorate.sync
-from quorate.api import serve_real
 from quorate.api.blocking import sockets
 from quorate.api.blocking.bridge import Loop
-from quorate.api.lifecycle import open_certificates
 from quorate.client import Connection
+from quorate.process.lifecycle import open_certificates
+from quorate.process.running import serve_real
 from quorate.runtime import make_certificates
 from quorate.server import Config, Listen
 from quorate.server.config.schema import TLS

@@ -21,10 +21,10 @@ from typer.testing import CliRunner
 import quorate
 import quorate.sync
 from benchmarks.dns import dnsperf, running, unbound
-from quorate.api.process import load_config, write_local_configs
 from quorate.cli.app import app
 from quorate.kernel.errors import OperationError, Overloaded, TimedOut
 from quorate.lab.processes import program
+from quorate.process.running import load_config, write_local_configs
 from quorate.resilience import deadline, remaining
 from quorate.runtime import client_context, free_address, make_certificates, server_context
 from quorate.server import Listen

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from quorate.api.apps import skipping
 from quorate.kernel.errors import UsageError
 from quorate.services.workflows import Failed, new_id, send_signal, sleep, workflow
+from quorate.workers import skipping
 
 pytestmark = pytest.mark.real
 

@@ -23,9 +23,9 @@ from typer.testing import CliRunner
 
 import quorate.sync
 from benchmarks.dns import running
-from quorate.api.process import load_config, write_local_configs
 from quorate.cli import app
 from quorate.lab.processes import program
+from quorate.process.running import load_config, write_local_configs
 from quorate.runtime import free_address, make_certificates
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

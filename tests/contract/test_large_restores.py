@@ -16,8 +16,9 @@ from pathlib import Path
 import pytest
 
 import quorate.sync
-from quorate.api import KeyRing, add_key, backups
-from quorate.api.backups.images import store_pairs
+from quorate import backups
+from quorate.backups.images import store_pairs
+from quorate.runtime.encryption import KeyRing, add_key
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from quorate.api.process import serve_real
 from quorate.client import LocalExecutor
+from quorate.process.running import serve_real
 from quorate.server import Config, Listen
 from quorate.services import Client
 

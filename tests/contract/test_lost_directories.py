@@ -12,9 +12,10 @@ import pytest
 import redis
 
 import quorate.sync
-from quorate.api import load_config, serve_real
 from quorate.cli import access
 from quorate.kernel.errors import Corrupt, OperationError
+from quorate.process.config_file import load_config
+from quorate.process.running import serve_real
 from quorate.runtime import lock_directory
 from tests.contract.conftest import ADMIN_PASSWORD
 

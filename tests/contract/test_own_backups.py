@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 
 import quorate.sync
 from quorate import sql
-from quorate.api import KeyRing, add_key
 from quorate.cli import backup
+from quorate.runtime.encryption import KeyRing, add_key
 from tests.contract.conftest import ADMIN_PASSWORD, RealCluster
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -12,7 +12,7 @@ PRELUDE = """
 import asyncio, contextlib, os, resource, sys, threading
 import quorate
 from quorate.api.asynchronous import Member
-from quorate.api.process import serve_real
+from quorate.process.running import serve_real
 from quorate.kernel.errors import ConfigError
 from quorate.server import Config, Listen, Storage
 

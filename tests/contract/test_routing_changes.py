@@ -6,8 +6,10 @@ import shutil
 import pytest
 
 import quorate
-from quorate.api import Member, backups, serve_real
+from quorate import backups
+from quorate.api import Member
 from quorate.kernel.errors import ConfigError, Corrupt
+from quorate.process.running import serve_real
 from quorate.server import Config, Listen, to_keyspaces
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -12,6 +12,7 @@ from typing import Self
 
 import pytest
 
+from quorate.common.limits import PageLimits
 from quorate.kernel import LogIndex
 from quorate.lab.processes.programs import NotInstalled, program
 from quorate.store import (
@@ -27,7 +28,6 @@ from quorate.store import (
     SimpleString,
     format_double,
 )
-from quorate.store.limits import PageLimits
 
 pytestmark = pytest.mark.real
 

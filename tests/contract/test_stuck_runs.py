@@ -7,9 +7,9 @@ import pytest
 from typer.testing import CliRunner
 
 import quorate.sync
-from quorate.api import serve_real
 from quorate.cli.app import app
 from quorate.kernel.errors import UsageError
+from quorate.process.running import serve_real
 from quorate.server import Config, Listen
 from quorate.server.config.schema import Access
 from quorate.services.workflows import signal, step, workflow

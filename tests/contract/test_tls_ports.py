@@ -8,9 +8,9 @@ import ssl
 import pytest
 
 import quorate
-from quorate.api import serve_real
-from quorate.api.lifecycle import open_certificates
 from quorate.kernel.errors import ConfigError, UsageError
+from quorate.process.lifecycle import open_certificates
+from quorate.process.running import serve_real
 from quorate.runtime import Certificates, client_context, following_context, make_certificates, new_loop
 from quorate.server import Config, Listen
 from quorate.server.config.schema import TLS

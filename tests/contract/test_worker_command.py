@@ -10,10 +10,10 @@ import time
 import pytest
 
 import quorate.sync
-from quorate.api import WorkerOptions, run_workers
-from quorate.api.apps.worker_process import _ImportFailed, _prepare
 from quorate.kernel.errors import UsageError
 from quorate.services.workflows import workflow
+from quorate.workers.supervisor import WorkerOptions, run_workers
+from quorate.workers.worker_process import _ImportFailed, _prepare
 from tests.output import Output
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -11,8 +11,8 @@ import pytest
 from typer.testing import CliRunner
 
 import quorate.sync
-from quorate.api import serve_real
 from quorate.cli.app import app
+from quorate.process.running import serve_real
 from quorate.server import Config, Listen
 from quorate.services.workflows import Failed, Paused
 

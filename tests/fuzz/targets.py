@@ -25,8 +25,7 @@ import h2.events
 import h2.exceptions
 import msgspec
 
-from quorate.api.backups.node_files import MAGIC, Header, read_snapshot
-from quorate.api.transfer.importer import open_file
+from quorate.backups.node_files import MAGIC, Header, read_snapshot
 from quorate.check import BadHistory, History
 from quorate.check.formats import format_edn, parse_edn, read_etcd_log, read_jepsen, read_jepsen_json
 from quorate.doors.dns.messages import UDP_BYTES_MAX, respond, trace_of
@@ -44,6 +43,7 @@ from quorate.sqlvalues.library import IMPLEMENTATIONS
 from quorate.storage import MemoryDisk, blocks, chunks, inspect
 from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
+from quorate.transfer.importer import open_file
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 
 m = etcd.messages

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
+from quorate.crypto import Signer, SimulatedKeys, merkle, threshold
 from quorate.kernel import Called, Persist, Received, Send, Started
 from quorate.protocols.byzantine import Request
-from quorate.protocols.crypto import Signer, SimulatedKeys, merkle, threshold
 from quorate.protocols.honeybadger import Agreement, Aux, Broadcast, Coin, Conf, Estimate
 from quorate.protocols.honeybadger.messages import Decryption, Echo, Parts, Ready, Stripe, Value
 from quorate.protocols.honeybadger.subset import Subset

@@ -8,10 +8,10 @@ import pytest
 from typer.testing import CliRunner
 
 from quorate.cli.app import app
+from quorate.crypto import Certificate, Signed
 from quorate.kernel import Persist, Received
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Commit, Request
-from quorate.protocols.crypto import Certificate, Signed
 from quorate.protocols.ordering import Configuration, Design, Settings
 from quorate.protocols.scp import Trust, TrustSearch
 from quorate.protocols.scp.messages import NO_BALLOT, Nominate, Offer, Prepare

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
+from quorate.common.limits import PageLimits
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, ReplySet, transaction
-from quorate.store.limits import PageLimits
 from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF
 from quorate.store.state.page_audit import audit_pages
 from tests.searches import search

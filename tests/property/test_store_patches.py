@@ -5,10 +5,10 @@ import random
 
 import pytest
 
+from quorate.common.limits import PageLimits
+from quorate.datatypes import rows
+from quorate.datatypes.pages.page import NUMBER_BYTES, Page
 from quorate.store import Limits, moves, transaction
-from quorate.store.limits import PageLimits
-from quorate.store.pages.page import NUMBER_BYTES, Page
-from quorate.store.range_pages import rows
 from quorate.store.range_pages.move_source import MoveSource
 from quorate.store.state.page_audit import audit_pages
 from tests.searches import search

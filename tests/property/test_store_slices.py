@@ -5,9 +5,9 @@ import random
 
 import pytest
 
+from quorate.common.limits import PageLimits
 from quorate.kernel import LogIndex, RequestKey
 from quorate.store import NEEDS_LOG, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
-from quorate.store.limits import PageLimits
 from quorate.store.state import slices
 from tests.property.test_store_undo import ANY_TYPE, SHAPES
 from tests.searches import sized

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from quorate.api import examine
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Corrupt
+from quorate.process.maintenance import examine
 from quorate.runtime import lock_directory
 from quorate.storage import LMDBBase
 

@@ -24,8 +24,10 @@ import msgspec
 from rich.console import Console
 
 import quorate
-from quorate.api import Member, save_snapshot, serve_real
+from quorate.api import Member
+from quorate.backups.backup import save_snapshot
 from quorate.kernel.errors import QuorateError
+from quorate.process.running import serve_real
 from quorate.server import Config
 from quorate.store import Command
 

@@ -18,10 +18,13 @@ import pytest
 from rich.console import Console
 
 import quorate
-from quorate.api import examine, migration, restore_snapshot, save_snapshot, serve_real
 from quorate.api.asynchronous import Member
-from quorate.api.config_file import load_config
+from quorate.backups.backup import restore_snapshot, save_snapshot
 from quorate.kernel.errors import DiskFull
+from quorate.process import migration
+from quorate.process.config_file import load_config
+from quorate.process.maintenance import examine
+from quorate.process.running import serve_real
 from quorate.runtime import read_formats, worker
 from quorate.server import Config
 from quorate.storage import LMDBBase

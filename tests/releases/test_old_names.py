@@ -17,10 +17,11 @@ from quorate import client, kernel, placement, services, sim, store
 from quorate.check import History
 from quorate.clocks import Dot, VersionVector
 from quorate.crdt import CausalBroadcast, GCounter
-from quorate.deprecated.names import OLD_MEMBERS, OLD_METRICS, OLD_NAMES
+from quorate.doors.http.old_metrics import OLD_METRICS
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.kernel import SECOND, Duration, Machine
+from quorate.kernel.old_names import OLD_MEMBERS, OLD_NAMES
 from quorate.lab import Conditions
 from quorate.sketches import MerkleTree, TreeWalk
 from quorate.store import Command, KeyValueStore, LocalBackend, MemoryBase
@@ -70,7 +71,7 @@ def test_importing_the_packages_loads_no_old_code():
     program = f"import sys, {packages}; print(*sorted(m for m in sys.modules if m.startswith('quorate.deprecated.')))"
     shown = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, text=True, check=True)
 
-    assert shown.stdout.split() == ["quorate.deprecated.names"]
+    assert shown.stdout.split() == []
 
 
 def test_the_page_lists_every_old_name():

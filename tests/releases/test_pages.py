@@ -15,8 +15,8 @@ import pytest
 import redis
 from rich.console import Console
 
-from quorate.api import examine
 from quorate.lab.processes import Children
+from quorate.process.maintenance import examine
 from quorate.runtime import free_address
 from tests.releases.shelves import Shelves
 from tests.releases.trees import HERE

@@ -8,7 +8,7 @@ import pytest
 from rich.console import Console
 
 import quorate
-from quorate.api import restore_snapshot
+from quorate.backups.backup import restore_snapshot
 from quorate.kernel import FORMAT
 from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml

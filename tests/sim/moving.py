@@ -59,7 +59,8 @@ class Moving:
             await asyncio.sleep(2)
 
     def stored_in_groups(self, prefix=b"s:"):
-        from quorate.store.state.ordered_keys import DELETED, prefix_end, walk_all
+        from quorate.common.keys import prefix_end
+        from quorate.store.state.ordered_keys import DELETED, walk_all
 
         spaces = [replica.state.spaces[0] for node in self.nodes() for replica in node.replicas.values()]
         return {key for space in spaces for key, due in walk_all(space, prefix, prefix_end(prefix)) if due != DELETED}

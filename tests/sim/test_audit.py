@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 
 from quorate.cli.app import app
 from quorate.client import Database, RemoteExecutor
+from quorate.common.audit import Proof, TreeHead
+from quorate.crypto import Signed
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, Refused, TooLarge, UsageError
 from quorate.lab.campaigns.cluster import SimCluster
-from quorate.protocols.audit import Proof, TreeHead
-from quorate.protocols.crypto import Signed
 from quorate.protocols.ordering import Propose
 from quorate.replication import STAMP, Kind
 from quorate.server import Config, Keyspace, Signing, Storage

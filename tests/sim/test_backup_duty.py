@@ -6,7 +6,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.api.backups import Archiver, images
+from quorate.backups import Archiver, images
 from quorate.server import BackupDuty, Backups, Keyspace, Placement, Replication, Server
 from tests.searches import search
 from tests.sim.test_backups import Bed, simulated

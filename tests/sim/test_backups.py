@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.api import member_addresses, range_backup
-from quorate.api.backups import Archiver, Repository, Timeline, archiver, images
-from quorate.api.backups.repository import Segment
-from quorate.api.backups.timeline import Point
+from quorate.backups import Archiver, Repository, Timeline, archiver, images, range_backup
+from quorate.backups.joining import member_addresses
+from quorate.backups.repository import Segment
+from quorate.backups.timeline import Point
 from quorate.client import RangeKeyspace, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, Refused, Unreachable, UsageError

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from quorate.api.backups import Archiver, Repository, back_up_stopped
-from quorate.api.backups.repository import is_group
-from quorate.api.backups.source import Source
-from quorate.api.range_backup import write_rows
+from quorate.backups import Archiver, Repository, back_up_stopped
+from quorate.backups.range_backup import write_rows
+from quorate.backups.repository import is_group
+from quorate.backups.source import Source
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
 from quorate.lab.campaigns import SimCluster

@@ -10,12 +10,14 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from quorate.api import backup, examine, maintenance
+from quorate.backups import backup
 from quorate.client import Connection
 from quorate.doors.http.server import HttpServer
 from quorate.kernel import seconds
 from quorate.kernel.errors import DefiniteError, Unreachable, UsageError
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, PEER_PORT, SimCluster
+from quorate.process import maintenance
+from quorate.process.maintenance import examine
 from quorate.protocols.multipaxos.messages import Voted
 from quorate.protocols.ordering import COMMAND, DESIGNS, EMPTY, Design, Entry, Propose
 from quorate.protocols.pbft.messages import Stored

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from quorate.client import Connection
+from quorate.common.queue_messages import HEADER_PREFIX
 from quorate.kernel import seconds
 from quorate.lab.campaigns import SimCluster
 from quorate.lab.show.stage import outcome
 from quorate.sim import World, make_env
-from quorate.store.queues.messages import HEADER_PREFIX
 
 
 class Bed(SimCluster):

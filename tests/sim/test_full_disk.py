@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 import quorate.sql
 from quorate.client.ranges import transaction
+from quorate.common.keys import cleanup_marker
 from quorate.kernel import seconds
 from quorate.kernel.errors import DiskFull, Refused
 from quorate.sim import World
 from quorate.sql.databases import keys
-from quorate.store import cleanups
 from tests.searches import search
 from tests.sim.sql.campaign import LAYOUT, Bed, store_of
 from tests.sim.test_ranges import simulated
@@ -194,7 +194,7 @@ def test_cleanups_leave_a_reserve_for_the_log():
     async def clean(db, number, size_bytes):
         async with db.transaction() as tx:
             tx.put(f"quorate:x:{number}", bytes(size_bytes))
-            tx.delete(cleanups.marker(b"quorate:x:"))
+            tx.delete(cleanup_marker(b"quorate:x:"))
 
     async def test(bed, db):
         node, disk = bed.cluster.live()[1].node, bed.cluster.hosts[0].disk

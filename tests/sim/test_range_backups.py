@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.api import range_backup, restore_backup, save_backup
-from quorate.api.backups import founding
+from quorate.backups import founding, range_backup
+from quorate.backups.range_backup import restore_backup, save_backup
 from quorate.client.ranges import feed
 from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, TooLarge, UsageError
 from quorate.server import Index

@@ -9,9 +9,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.api import range_backup, restore_backup, save_backup
-from quorate.api.backups import founding
-from quorate.api.backups.progress import Progress
+from quorate.backups import founding, range_backup
+from quorate.backups.progress import Progress
+from quorate.backups.range_backup import restore_backup, save_backup
+from quorate.common.limits import PageLimits
+from quorate.datatypes import plain, rows
+from quorate.datatypes.snapshot import Snapshot
 from quorate.kernel import LogIndex
 from quorate.kernel.errors import Refused, WrongType
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
@@ -20,12 +23,9 @@ from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
 from quorate.server import Index
 from quorate.server.ranges import page_sweeper
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
-from quorate.store.limits import PageLimits
 from quorate.store.lua.translated import engine
 from quorate.store.lua.translated.statements import translate
-from quorate.store.range_pages import plain, rows
 from quorate.store.range_pages.probe import Probe
-from quorate.store.range_pages.snapshot import Snapshot
 from tests.sim.test_ranges import Bed, simulated
 
 EXPORT = Path(__file__).parents[1] / "releases" / "export-with-pages-3.bin"

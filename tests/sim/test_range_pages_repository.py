@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.api.backups.restore import rehearse
+from quorate.backups.restore import rehearse
 from quorate.client import Connection
 from quorate.server import Keyspace, Placement
 from tests.sim.test_backups import Bed, simulated

@@ -7,11 +7,11 @@ from operator import attrgetter
 import msgspec
 import pytest
 
-from quorate.api.lifecycle import Lifecycle
 from quorate.client import Connection, RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, QuorateError, Refused, TimedOut, Unreachable
 from quorate.lab.campaigns.cluster import SimCluster
+from quorate.process.lifecycle import Lifecycle
 from quorate.server import RELOADABLE, Config, Keyspace
 from quorate.sim import World, make_env
 

@@ -9,17 +9,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.api.transfer import comparison, follower, pieces, staging
-from quorate.api.transfer.cluster import Cluster
-from quorate.api.transfer.expiries import Expiries
-from quorate.api.transfer.exporter import Exporter
-from quorate.api.transfer.importer import Importer, open_file
-from quorate.api.transfer.json_lines import JsonWriter
-from quorate.api.transfer.pieces import Name, Options, Piece, pieces_of
-from quorate.api.transfer.rdb_files import RdbWriter
-from quorate.api.transfer.redis_source import Changes, Position
-from quorate.api.transfer.report import Report
-from quorate.api.transfer.scratch import Dates, Names
 from quorate.client import encode_request
 from quorate.kernel import seconds
 from quorate.kernel.errors import TooLarge
@@ -28,6 +17,17 @@ from quorate.server import Keyspace, Placement, Replication
 from quorate.sim import World, make_env
 from quorate.store import Limits
 from quorate.store.commands import pieces as commands
+from quorate.transfer import comparison, follower, pieces, staging
+from quorate.transfer.cluster import Cluster
+from quorate.transfer.expiries import Expiries
+from quorate.transfer.exporter import Exporter
+from quorate.transfer.importer import Importer, open_file
+from quorate.transfer.json_lines import JsonWriter
+from quorate.transfer.pieces import Name, Options, Piece, pieces_of
+from quorate.transfer.rdb_files import RdbWriter
+from quorate.transfer.redis_source import Changes, Position
+from quorate.transfer.report import Report
+from quorate.transfer.scratch import Dates, Names
 from tests.searches import search
 from tests.sim.test_eviction import admin_of
 

@@ -13,6 +13,11 @@ import pytest
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "protocols", "check")
+IMPORTED_BY_MODULE = (
+    *("api.", "backups.", "common.", "datatypes.", "process.", "workers."),
+    *("kernel.deprecation", "kernel.errors", "runtime.encryption", "services.sql_activity"),
+)
+"""The manual teaches none of their names, or the module itself. A front door would only load more."""
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 METHOD_COUNT_MAX = 40
@@ -185,8 +190,7 @@ def test_packages_are_imported_by_their_front_door() -> None:
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
                 parts = node.module.split(".")[1:]
                 depth = 2 if parts[0] in {"protocols", "doors", "lab"} else 1
-                is_errors = parts == ["kernel", "errors"]
-                if parts[0] != own and len(parts) > depth and not is_errors:
+                if parts[0] != own and len(parts) > depth and not ".".join(parts).startswith(IMPORTED_BY_MODULE):
                     found.append(f"{named(path)}:{node.lineno} {node.module}")
 
     assert not found, "\n".join(found)

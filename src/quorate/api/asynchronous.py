@@ -85,8 +85,8 @@ async def open_member(
     password: str = "",
 ) -> AsyncIterator[M]:
     """Open an embedded store as `Member` or a subclass. With a password, it serves clients on a free loopback port."""
-    from quorate.api.migration import finalize_alone, with_first_meaning
-    from quorate.api.process import serve_real
+    from quorate.process.migration import finalize_alone, with_first_meaning
+    from quorate.process.running import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
 
     if not str(directory):
@@ -161,8 +161,8 @@ async def join(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
-    from quorate.api.migration import with_first_meaning
-    from quorate.api.process import serve_real
+    from quorate.process.migration import with_first_meaning
+    from quorate.process.running import serve_real
     from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
 
     ready_timeout = parse_span(ready_timeout, "ready_timeout")

@@ -18,7 +18,7 @@ from quorate.check.history import (
 from quorate.check.linear import Stream, brute_force, check, check_stream
 from quorate.check.models import MODELS, Model, ModelError, model_named
 from quorate.check.summary import BUDGET_ALL, refutes
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "BUDGET_ALL",

@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final, NamedTuple
 import typer
 
 from quorate.cli.output import echo
-from quorate.deprecated import old_code
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
+from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 Command = Callable[..., None]

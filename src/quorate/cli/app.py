@@ -10,10 +10,10 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperGroup
 
-from quorate import __version__
 from quorate.cli.output import echo, escape_unencodable, visible
 from quorate.cli.verdicts import judging, statuses_of, write_last
-from quorate.deprecated import old_code
+from quorate.kernel.deprecation import old_code
+from quorate.version import __version__
 
 _SECTIONS: Final = {
     "Start": {

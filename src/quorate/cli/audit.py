@@ -16,7 +16,7 @@ from quorate.kernel import NodeId
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.protocols.audit import AuditRecord
+    from quorate.common.audit import AuditRecord
     from quorate.services import Client
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ def new(
     file: Annotated[Path, typer.Argument(help="A new file for the private key, as a TOML table.")],
 ) -> None:
     """Make the key of one node, and print the public key for the other members."""
-    from quorate.protocols.crypto import public_key_of
+    from quorate.crypto import public_key_of
     from quorate.server import Signing
 
     secret = os.urandom(32).hex()
@@ -110,7 +110,7 @@ def verify(
     """Verify a proof without any network, and print its record. Exit status 1: it is not valid."""
     import msgspec
 
-    from quorate.protocols.audit import Proof
+    from quorate.common.audit import Proof
     from quorate.runtime import read_text
     from quorate.server import Signing
 

@@ -32,7 +32,7 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
 
 if TYPE_CHECKING:
-    from quorate.api import backups
+    from quorate import backups
     from quorate.client import RemoteExecutor
 
 app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; restore to a point in time.")
@@ -69,7 +69,7 @@ def _create(
 @functools.wraps(_create)
 def create(**values: Any) -> None:
     """Run `_create`; with --from, work without the login that it needs."""
-    from quorate.api import backups
+    from quorate import backups
     from quorate.services import to_seconds
 
     if not values["sources"]:
@@ -119,7 +119,7 @@ def search(
     backup_key: BackupKey = "",
 ) -> None:
     """Find the archived commands with a word, or the commits that changed a table (exit status 1: not found)."""
-    from quorate.api import backups
+    from quorate import backups
     from quorate.services import to_seconds
 
     if word is None and table is None and (usual := os.environ.get("QUORATE_BACKUPS")) and usual != location:
@@ -176,7 +176,8 @@ def restore(
     backup_key: BackupKey = "",
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
-    from quorate.api import backups, load_config
+    from quorate import backups
+    from quorate.process.config_file import load_config
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
@@ -216,7 +217,7 @@ def test(
     backup_key: BackupKey = "",
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
-    from quorate.api import backups
+    from quorate import backups
     from quorate.runtime import unblock_output
 
     if next_test := _schedule(every) if every else None:
@@ -243,7 +244,7 @@ def key(
     rotate: Annotated[bool, typer.Option("--rotate", help="Add a new key, and keep the old ones for reading.")] = False,
 ) -> None:
     """Write a key file for encrypted backups and exports, or rotate its key."""
-    from quorate.api import add_key
+    from quorate.runtime.encryption import add_key
 
     check_paths(file)
     if file.exists() != rotate:
@@ -258,7 +259,7 @@ def decrypt(
     backup_key: BackupKey = "",
 ) -> None:
     """Decrypt an export for another program. Imports do that by themselves."""
-    from quorate.api import KeyRing, decrypt_file
+    from quorate.runtime.encryption import KeyRing, decrypt_file
 
     check_paths(plain)
     decrypt_file(file, plain, KeyRing(backup_key))
@@ -270,7 +271,7 @@ app.command("merge")(data.join)
 
 
 def _timeline(location: str, key_file: str) -> "backups.Timeline":
-    from quorate.api import backups
+    from quorate import backups
 
     return backups.Timeline(open_repository(location, key_file))
 
@@ -281,7 +282,8 @@ def _archive(
     keep: str | None,
     work: Callable[["backups.Archiver"], Awaitable[object]],
 ) -> None:
-    from quorate.api import backups, connect
+    from quorate import backups
+    from quorate.api import connect
     from quorate.services import to_seconds
 
     async def go(keep_s: float | None) -> None:
@@ -312,7 +314,9 @@ def export(
     backup_key: BackupKey = "",
 ) -> None:
     """Save one keyspace in ranges to a file, completely or since another file."""
-    from quorate.api import connect, decrypted, encrypting, save_backup
+    from quorate.api import connect
+    from quorate.backups.range_backup import save_backup
+    from quorate.runtime.encryption import decrypted, encrypting
 
     async def go(time: int | None) -> int:
         async with connect(f"quorate://{access.at}", **access.login) as db:
@@ -335,7 +339,9 @@ def import_(
     backup_key: BackupKey = "",
 ) -> None:
     """Write exported files to an empty keyspace of a running cluster."""
-    from quorate.api import connect, decrypted, restore_backup
+    from quorate.api import connect
+    from quorate.backups.range_backup import restore_backup
+    from quorate.runtime.encryption import decrypted
 
     async def go(time: int | None) -> int:
         async with connect(f"quorate://{access.at}", **access.login) as db:

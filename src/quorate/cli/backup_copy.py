@@ -42,7 +42,7 @@ def copy(
     backup_key: BackupKey = "",
 ) -> None:
     """Copy one database, queue, bucket or prefix as of a time into the running cluster, under a new name."""
-    from quorate.api import backups
+    from quorate import backups
 
     kinds = {"database": database, "queue": queue, "bucket": bucket, "prefix": prefix}
     if len(chosen := [(kind, name) for kind, name in kinds.items() if name is not None]) != 1:
@@ -80,7 +80,8 @@ def copy(
 
 
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:
-    from quorate.api import backups, connect_sync
+    from quorate import backups
+    from quorate.api import connect_sync
     from quorate.cli.sql_databases import opened, size_bytes
     from quorate.sql import copy_database
     from quorate.sqlcore import Layout
@@ -112,7 +113,8 @@ def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Pas
 async def _copy_keys(
     access: Access, kind: str, names: tuple[str, str], place: int | str, past: _Past, *, replaces: bool
 ) -> int:
-    from quorate.api import connect, transfer
+    from quorate import transfer
+    from quorate.api import connect
 
     old, new = (transfer.Selection.of(kind, name, place) for name in names)
     async with connect(f"quorate://{access.at}", **access.login) as db:

@@ -11,7 +11,8 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.api import KeyRing, backups
+    from quorate import backups
+    from quorate.runtime.encryption import KeyRing
 
 TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -27,14 +28,15 @@ Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported f
 
 def export_keys(key_file: str, *, encrypts: bool) -> "KeyRing | None":
     """Return the argument of `encrypting`."""
-    from quorate.api import KeyRing
+    from quorate.runtime.encryption import KeyRing
 
     return KeyRing(key_file) if encrypts else None
 
 
 def open_repository(location: str, key_file: str) -> "backups.Repository":
     """Return a repository that shows its progress on standard error."""
-    from quorate.api import KeyRing, backups
+    from quorate import backups
+    from quorate.runtime.encryption import KeyRing
 
     return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))
 

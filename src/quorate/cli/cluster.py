@@ -34,7 +34,7 @@ def up(
     etcd_port: Annotated[int, typer.Option(help="etcd port of the first node, such as 2379; 0: no such port.")] = 0,
 ) -> None:
     """Run a local cluster until Ctrl-C and print how to reach it."""
-    from quorate.api import run_local_cluster
+    from quorate.process.running import run_local_cluster
 
     raise typer.Exit(run_local_cluster(nodes, directory, port, Console(), keyspaces=keyspaces, etcd_port=etcd_port))
 

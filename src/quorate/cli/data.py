@@ -22,7 +22,8 @@ def doctor(
     ] = None,
 ) -> None:
     """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
-    from quorate.api import connect, examine
+    from quorate.api import connect
+    from quorate.process.maintenance import examine
     from quorate.runtime import describe_encryption
 
     async def page_problems(name: str) -> list[str]:
@@ -46,7 +47,7 @@ def save(
     file: Annotated[Path, typer.Argument(help="Snapshot file to write; must not exist.")],
 ) -> None:
     """Save all data of one stopped node to a file with checksums."""
-    from quorate.api import save_snapshot
+    from quorate.backups.backup import save_snapshot
 
     save_snapshot(directory, file, Console())
 
@@ -60,7 +61,7 @@ def restore(
     ] = False,
 ) -> None:
     """Create the data directories of a new cluster from snapshots, one directory per configuration."""
-    from quorate.api import restore_snapshot
+    from quorate.backups.backup import restore_snapshot
 
     restore_snapshot(files, config, Console(), is_partial=partial)
 
@@ -76,7 +77,7 @@ def join(
     ] = None,
 ) -> None:
     """Merge leaderless copies from snapshots into a running cluster; newer writes are kept (exit status 1: partial)."""
-    from quorate.api import join_snapshots
+    from quorate.backups.joining import join_snapshots
 
     raise typer.Exit(0 if join_snapshots(files, access.at, keyspace or [], Console(), access=access.login) else 1)
 

@@ -30,8 +30,8 @@ def init(
     keep: Annotated[str, typer.Option(help="How much of the past the backups can restore. Default: 7d.")] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
-    from quorate.api import rewrite_for_restore, write_cluster, write_next_node
     from quorate.kernel.errors import UsageError
+    from quorate.process.provisioning import rewrite_for_restore, write_cluster, write_next_node
 
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
@@ -74,7 +74,8 @@ def serve(
 ) -> None:
     """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
     gc.disable()  # imports create many objects and almost no garbage
-    from quorate.api import load_config, run_node
+    from quorate.process.config_file import load_config
+    from quorate.process.running import run_node
     from quorate.runtime import unblock_output
     from quorate.server import EventLog
 

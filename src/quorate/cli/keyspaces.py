@@ -29,7 +29,7 @@ def check_keyspaces(
     ] = False,
 ) -> None:
     """Show the keyspaces of a configuration, and every reason why one is refused (exit status 1)."""
-    from quorate.api import parse_config
+    from quorate.process.config_file import parse_config
     from quorate.server import design_of, keyspace_problems
 
     try:
@@ -120,7 +120,7 @@ def repair(
 
 def _addresses(access: Access) -> list[str]:
     """Return the Redis addresses of all members."""
-    from quorate.api import member_addresses
+    from quorate.backups.joining import member_addresses
 
     return list(member_addresses(access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)).values())
 

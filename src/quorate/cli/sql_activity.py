@@ -5,11 +5,12 @@ from collections.abc import AsyncIterator
 import msgspec
 from rich.filesize import decimal
 
-from quorate import api, sqlcore
+from quorate import api
 from quorate.cli.access import Access, listing
 from quorate.cli.output import echo
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
+from quorate.services import sql_activity
 from quorate.sqlcore import messages
 
 
@@ -25,12 +26,12 @@ async def show_or_end(access: Access, name: str, keyspace: str | None, ended: st
     keyspace = "" if keyspace == "default" else keyspace
     async with api.connect(cluster, **login) as db:
         if ended is not None:
-            echo(await sqlcore.end_sql_transaction(db, sqlcore.ListedDatabase(keyspace or "", name), ended))
+            echo(await sql_activity.end_sql_transaction(db, sql_activity.ListedDatabase(keyspace or "", name), ended))
             return
         with listing("database", name):
             databases = [one async for one in _chosen(db, keyspace, name)]
         for database in databases:
-            activity = await sqlcore.sql_activity_of(db, database)
+            activity = await sql_activity.sql_activity_of(db, database)
             if is_json:
                 echo(msgspec.json.encode(database._asdict() | msgspec.structs.asdict(activity)).decode())
             else:
@@ -39,13 +40,13 @@ async def show_or_end(access: Access, name: str, keyspace: str | None, ended: st
             echo("there are no databases", err=True)
 
 
-async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterator[sqlcore.ListedDatabase]:
+async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterator[sql_activity.ListedDatabase]:
     if name:
-        yield await sqlcore.database_named(db, keyspace or "", name)
+        yield await sql_activity.database_named(db, keyspace or "", name)
         return
-    for one in await sqlcore.keyspaces_with_sql(db) if keyspace is None else [keyspace]:
+    for one in await sql_activity.keyspaces_with_sql(db) if keyspace is None else [keyspace]:
         try:
-            async for database in sqlcore.databases_in(db, one):
+            async for database in sql_activity.databases_in(db, one):
                 yield database
         except Denied:
             if keyspace or not one:
@@ -53,7 +54,7 @@ async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterato
             echo(f"note: this user may not list the databases of the keyspace {one}", err=True)
 
 
-def _print(database: sqlcore.ListedDatabase, activity: messages.Activity) -> None:
+def _print(database: sql_activity.ListedDatabase, activity: messages.Activity) -> None:
     place = f" in {database.keyspace}" if database.keyspace else ""
     size = decimal(database.size_bytes) if database.size_bytes else "does not exist yet"
     echo(f"{database.name}{place}: {size}, {activity.open_count} open, {activity.waiting_count} waiting")

@@ -17,6 +17,7 @@ from quorate.cli.backup_options import export_keys
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
+from quorate.runtime import encryption
 from quorate.sqlcore import TYPED_MARK
 
 Opener: TypeAlias = Callable[..., sql.Database]
@@ -135,7 +136,11 @@ def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: s
 
         try:
             keys = export_keys(key, encrypts=encrypts)
-            with api.decrypted(path, key) if imports else api.encrypting(path, keys, replaces=replace) as plain:
+            with (
+                encryption.decrypted(path, key)
+                if imports
+                else encryption.encrypting(path, keys, replaces=replace) as plain
+            ):
                 (sql.import_file if imports else sql.export_file)(database, plain, replace=replace, progress=report)
         except KeyboardInterrupt as cause:
             echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)

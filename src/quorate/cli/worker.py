@@ -31,8 +31,8 @@ def worker(
     ] = None,
 ) -> None:
     """Run the queue workers, workflows, schedules, consumers and actors of an application."""
-    from quorate.api import WorkerOptions, run_workers
     from quorate.runtime import unblock_output
+    from quorate.workers.supervisor import WorkerOptions, run_workers
 
     unblock_output()
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")

@@ -28,7 +28,7 @@ from quorate.client.transaction import Transaction, current_work
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "CLOSE_GRACE_S",

@@ -20,6 +20,7 @@ from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.transaction import Transaction, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.watch import Watch
+from quorate.common.commands import Command, transaction
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
     Conflict,
@@ -31,7 +32,6 @@ from quorate.kernel.errors import (
     Unreachable,
     UsageError,
 )
-from quorate.store import Command, transaction
 
 T = TypeVar("T")
 CLOSE_GRACE_S = 10.0

@@ -6,9 +6,9 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
+from quorate.common.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.env import Env
 from quorate.kernel.errors import TooLarge
-from quorate.store import ARGUMENT_BYTES_MAX, Limits
 
 Consistency = Literal["linearizable", "local"]
 """linearizable: as if there were one copy. local: the answering node's applied state; fast, possibly stale."""

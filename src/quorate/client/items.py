@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from quorate.client.executor import Executor
 from quorate.client.values import Key, to_bytes
+from quorate.common.keys import prefix_end
 from quorate.kernel.errors import TooLarge
-from quorate.store import prefix_end
 
 if TYPE_CHECKING:
     import typing_extensions

@@ -9,14 +9,11 @@ import msgspec
 from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing, operation_name, request_span
-from quorate.deprecated import old_code
-from quorate.env import Env, Tracer, error_type
-from quorate.kernel.errors import NotLeader, from_code
-from quorate.store import (
-    Answer,
-    Backend,
-    Change,
-    Command,
+from quorate.common import subscriptions
+from quorate.common.backend import Backend, Change, keyspace_reply
+from quorate.common.caller import Answer
+from quorate.common.commands import Command
+from quorate.common.reply import (
     Coordinate,
     KeyedRows,
     NilArray,
@@ -25,9 +22,10 @@ from quorate.store import (
     ReplySet,
     SimpleString,
     format_double,
-    keyspace_reply,
-    subscriptions,
 )
+from quorate.env import Env, Tracer, error_type
+from quorate.kernel.deprecation import old_code
+from quorate.kernel.errors import NotLeader, from_code
 
 _ATTEMPT_COUNT_MAX = 5
 """Maximum attempts for a write that certainly was not applied because the leader changed."""

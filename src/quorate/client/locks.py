@@ -16,10 +16,11 @@ from quorate.client.combiner import Combination, Combiner
 from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
+from quorate.common.commands import Hold
+from quorate.common.keys import GRANTED_PREFIX
 from quorate.env import Clock, restarted
 from quorate.kernel import SECOND, TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
-from quorate.store import GRANTED_PREFIX, Hold
 
 log = logging.getLogger("quorate.locks")
 

@@ -26,6 +26,11 @@ from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
+from quorate.common import limits as store_limits
+from quorate.common.key_positions import routing_keys
+from quorate.common.options import WRAPPERS, unwrap
+from quorate.common.reply import ReplyError
+from quorate.common.slots import place_of
 from quorate.env import Address, Env, restarted
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
@@ -44,9 +49,6 @@ from quorate.kernel.errors import (
     TooLarge,
     Unreachable,
 )
-from quorate.store import Command, ReplyError, leaderless, named_keys, place_of
-from quorate.store import commands as store_commands
-from quorate.store import limits as store_limits
 
 SESSION_COUNT_MAX = 64
 """Maximum number of writes in flight; more wait. Each needs its own session, which the cluster stores."""
@@ -223,7 +225,7 @@ class RemoteExecutor:
         while True:
             if session.client == 0:
                 session.client, session.sequence = 1 + self.env.rng.getrandbits(62), 0
-                keys = named_keys(Command(0, args)) if key is None else [key]
+                keys = routing_keys(args) if key is None else [key]
                 # Opens the session. Only the key of the command matters: it selects the group that stores the session.
                 await self._send_once(session, [b"EXISTS", keys[0]] if keys else args, deadline)
             session.sequence += 1
@@ -253,9 +255,9 @@ class RemoteExecutor:
             status = msgspec.json.decode(await self._read([b"QUORATE.STATUS"]), type=_Status)
             self._learn_keyspaces(status)
             self._group_count = status.counters.get("groups", 1)
-        if self._group_count == 1 or not (keys := named_keys(Command(0, args))):
+        if self._group_count == 1 or not (keys := routing_keys(args)):
             return None
-        stored = store_commands.stored_keys(Command(0, args)) if self._range_prefixes else []
+        stored = routing_keys(args, with_locks=False) if self._range_prefixes else []
         in_ranges = Counter(key for key in stored if key.startswith(self._range_prefixes))
         return next(iter(Counter(keys) - in_ranges), keys[0])
 
@@ -265,12 +267,12 @@ class RemoteExecutor:
         self._leaderless = [one for one in status.keyspaces if one.by not in ("raft", "ranges")]
 
     def _is_leaderless(self, args: list[bytes]) -> bool:
-        if args[0] in leaderless.WRAPPERS and not isinstance(inner := leaderless.unwrap(args), ReplyError):
+        if args[0] in WRAPPERS and not isinstance(inner := unwrap(args), ReplyError):
             if inner[0].keyspace:
                 return any(one.name == inner[0].keyspace for one in self._leaderless)
             args = inner[1]
         prefixes = tuple(one.prefix.encode() for one in self._leaderless if one.database == 0)
-        return any(key.startswith(prefixes) for key in store_commands.stored_keys(Command(0, args)))
+        return any(key.startswith(prefixes) for key in routing_keys(args, with_locks=False))
 
     async def read(self, args: list[bytes], consistency: Consistency) -> Any:
         """Run a read-only command."""

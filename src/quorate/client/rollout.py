@@ -12,10 +12,10 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client.remote import RemoteExecutor, to_address
+from quorate.common.backend import NodeInfo
 from quorate.env import Address
 from quorate.kernel import SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
-from quorate.store import NodeInfo
 
 _INTERVAL_S: Final = 0.2
 _UPTIME_S_MIN: Final = 2

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from quorate.common.key_positions import POSITIONS
 from quorate.env import Address, TraceContext
-from quorate.store import known_name
 
 
 def is_tracing() -> bool:
@@ -26,7 +26,7 @@ def operation_name(args: Sequence[bytes]) -> str:
         name = args[3]
     elif name == b"QUORATE.READ" and len(args) > 2:
         name = args[2]
-    return known_name(name.upper()).strip("?")
+    return name.upper().decode() if name.upper() in POSITIONS else ""
 
 
 def to_span_context(context: TraceContext, *, is_remote: bool = True) -> Any:

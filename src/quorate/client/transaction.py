@@ -20,10 +20,11 @@ from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
+from quorate.common.commands import PHANTOM_FOUND, Command, phantom_check, transaction
+from quorate.common.range_messages import KEY_COUNT_MAX
+from quorate.common.reply import NilArray
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
-from quorate.protocols.transactions import KEY_COUNT_MAX
-from quorate.store import Command, NilArray, phantoms, transaction
 
 if TYPE_CHECKING:
     from quorate.client.database import Database
@@ -298,7 +299,7 @@ class Transaction:
         """Return its QUORATE.EXEC, and the number of checks with which that begins."""
         watches = [(0, key, version) for one in (*parts, self) for key, version in one._watches.items()]
         checks = [
-            phantoms.check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
+            phantom_check(scan.first, scan.reached, scan.keys) for scan in self._scans if scan.reached is not None
         ]
         added = [command for part in parts for command in part._commands]
         holds = list(dict.fromkeys(hold for one in (self, *parts) for hold in one._holds))
@@ -315,7 +316,7 @@ class Transaction:
         try:
             replies = await send(command.args)
         except Conflict as cause:
-            self.has_conflict = self.has_conflict or phantoms.FOUND in str(cause)
+            self.has_conflict = self.has_conflict or PHANTOM_FOUND in str(cause)
             raise
         if replies is None or isinstance(replies, NilArray):
             self.has_conflict = True

@@ -10,8 +10,8 @@ import hiredis
 
 from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
-from quorate.deprecated import warn_deprecated
 from quorate.env import Address, Streams
+from quorate.kernel.deprecation import warn_deprecated
 from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOut, Unreachable, from_code
 
 NO_REPLY = object()

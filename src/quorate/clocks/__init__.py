@@ -23,7 +23,7 @@ from quorate.clocks.ntp_packet import PACKET_BYTES, Mode, NTPPacket, from_ntp, t
 from quorate.clocks.order import Order
 from quorate.clocks.siblings import SiblingReport, Stamping, measure_siblings
 from quorate.clocks.vectors import ACTOR_MAX, BadActor, BadCounter, Dot, VectorClock, VersionVector, checked_actor
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "ACTOR_MAX",

@@ -21,7 +21,7 @@ from quorate.crdt.ot_json import DeleteAt, Drop, InsertAt, JSONOperation, Put
 from quorate.crdt.ot_text import Delete, Insert, Mismatch, Retain, Side, TextOperation
 from quorate.crdt.parts import Deleted, Run, SequenceDelta
 from quorate.crdt.sequence import BadPosition, ReplicatedList, Text
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "CRDT",

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import TYPE_CHECKING
 
-from quorate.deprecated import warn_deprecated
+from quorate.kernel.deprecation import warn_deprecated
 
 if TYPE_CHECKING:
     from quorate.check import History

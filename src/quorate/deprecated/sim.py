@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from quorate.deprecated import warn_deprecated
 from quorate.kernel import spacetime
+from quorate.kernel.deprecation import warn_deprecated
 from quorate.sim import Sight, SimLoop
 from quorate.sim.listeners import connect
 from quorate.sim.simulated_trial import Shrunk, run_trial

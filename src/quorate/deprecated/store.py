@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING, Any
 
-from quorate.deprecated import warn_deprecated
 from quorate.env import Env
+from quorate.kernel.deprecation import warn_deprecated
 from quorate.store import Change, Command, KeyValueStore, MemoryBase, named_keys, prefix_end
 
 if TYPE_CHECKING:
-    from quorate.store.state.space import ChangeKind
+    from quorate.common.backend import ChangeKind
 
 
 def end_of_prefix(prefix: bytes) -> bytes:

@@ -15,10 +15,10 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase
+from quorate.common.slots import place_of
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import UsageError
 from quorate.sql import parse_url, shared_client
-from quorate.store import place_of
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the URL that the test runner has replaced."""

@@ -1,9 +1,9 @@
 """Shared by all layers: ids, time, errors, events, effects, machines and their shell, codecs, marks, seeds."""
 
-from quorate.deprecated import keep_old_names
 from quorate.kernel import errors, marks
 from quorate.kernel.caller import Caller
 from quorate.kernel.codec import FORMAT, Codec, Malformed
+from quorate.kernel.deprecation import keep_old_names
 from quorate.kernel.effects import CancelTimer, Deliver, Effect, Persist, Send, SetTimer
 from quorate.kernel.envelope import (
     BadContent,

@@ -1,6 +1,6 @@
 """Deprecated: the former name of `quorate.lab.jobs`."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 
 __all__: list[str] = []
 

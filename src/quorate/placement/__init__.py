@@ -1,6 +1,6 @@
 """Data placement: the owners of each key, and the data that moves when nodes are added or removed."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 from quorate.placement.anchor import AnchorHash
 from quorate.placement.bounded import BoundedLoad
 from quorate.placement.comparison import (

@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
+from quorate.common import subscriptions
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
 from quorate.kernel import Duration, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
@@ -43,7 +44,7 @@ from quorate.server.sql.desk import Desk
 from quorate.server.status import keyspace_infos, node_info
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyError, key_counters, subscriptions
+from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyError, key_counters
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart

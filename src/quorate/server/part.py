@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from quorate.common import subscriptions
 from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId, RequestKey
 from quorate.kernel.errors import QuorateError, TimedOut
@@ -24,7 +25,7 @@ from quorate.server.memory import MemoryBudget
 from quorate.server.ranges.directory import Report
 from quorate.server.space import DiskSpace
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, leaderless, subscriptions
+from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, leaderless
 
 Send = Callable[[Command, Caller], None]
 

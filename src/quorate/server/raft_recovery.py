@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.common import limits
 from quorate.kernel import FORMAT, GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt
 from quorate.protocols.ordering import Configuration, Entry, SnapshotMarker
@@ -21,7 +22,6 @@ from quorate.store import (
     all_tenures,
     decisions,
     keys_in_order,
-    limits,
     prefix_end,
 )
 

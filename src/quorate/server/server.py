@@ -7,12 +7,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from quorate.client import LocalExecutor
-from quorate.deprecated import old_code
+from quorate.common import limits as store_limits
 from quorate.doors.access import Trail
 from quorate.doors.dns import DNSServer
 from quorate.doors.http import Application, HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
+from quorate.kernel.deprecation import old_code
 from quorate.server.config import Config, Limits, parse_address
 from quorate.server.config.loader import users_in
 from quorate.server.drills import Drills
@@ -24,7 +25,6 @@ from quorate.server.quotas import QuotaGuard
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
 from quorate.store import NodeInfo
-from quorate.store import limits as store_limits
 
 if TYPE_CHECKING:
     from quorate.doors.etcd import EtcdServer

@@ -5,10 +5,11 @@ the shortage in the state. While that record exists, scripts enter the log, and 
 their first write adds data. That is the rule of Redis for a full memory.
 """
 
+from quorate.common import limits
 from quorate.replication import Group
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.server.space import DiskSpace
-from quorate.store import Answer, Command, KeyValueStore, cleanups, decisions, limits, needs_space
+from quorate.store import Answer, Command, KeyValueStore, cleanups, decisions, needs_space
 
 
 class ShortWrites:

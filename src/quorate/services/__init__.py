@@ -5,8 +5,8 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 
 from typing import TYPE_CHECKING
 
-from quorate.deprecated import keep_old_names
 from quorate.kernel import maybe_defer_imports
+from quorate.kernel.deprecation import keep_old_names
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display

@@ -3,10 +3,10 @@
 from collections.abc import AsyncIterable, Iterable
 from typing import Any, Self
 
+from quorate.common import queue_messages
 from quorate.kernel.errors import QuorateError, TooLarge
 from quorate.services.objects.payloads import encode_large
 from quorate.services.values import PAYLOAD_BYTES_MAX
-from quorate.store import queue_messages
 
 
 class PayloadBatch(list[bytes]):

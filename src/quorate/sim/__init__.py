@@ -1,6 +1,6 @@
 """A deterministic simulator: a whole cluster in one process, in virtual time, from one seed."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 from quorate.sim.audit import Diverged, audit
 from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices, Stream

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from quorate.deprecated import old_code, warn_deprecated
+from quorate.kernel.deprecation import old_code, warn_deprecated
 from quorate.sim.running import running_incarnation
 
 if TYPE_CHECKING:

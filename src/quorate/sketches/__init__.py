@@ -1,6 +1,6 @@
 """Probabilistic data structures: membership filters, counters, hash trees and set reconciliation."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 from quorate.sketches.blocked import BlockedBloomFilter
 from quorate.sketches.bloom import BloomFilter, CountingBloomFilter, ScalableBloomFilter, bloom_size
 from quorate.sketches.common import BadCapacity, BadErrorRate, Full, Incompatible, NotThere

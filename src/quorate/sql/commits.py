@@ -27,13 +27,14 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
+from quorate.common.keys import cleanup_marker
+from quorate.common.limits import ARGUMENT_BYTES_MAX
 from quorate.kernel.errors import Conflict, DiskFull, IndefiniteError, OperationError, TooLarge, Unreachable
 from quorate.sql.work import JOURNAL, NOTICE_KEY, SCHEMA_KEY, Lock, Work, Writes
-from quorate.store import ARGUMENT_BYTES_MAX, cleanups
 
 _OWN_KEYS: Final = (JOURNAL[0], SCHEMA_KEY + b"\0")
 """The journal, the notice and the schema. A change of these alone is not a conflict."""
-_CLEANUP: Final[Writes] = {cleanups.marker(b"sql:"): None}
+_CLEANUP: Final[Writes] = {cleanup_marker(b"sql:"): None}
 _PART_KEY_COUNT: Final = 2_000
 _PART_BYTES: Final = 1 << 20
 _PATIENCE_S: Final = 10.0

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.protocols.transactions import Span, encode_ordered
+from quorate.common.range_messages import Span
+from quorate.common.range_values import encode_ordered
 from quorate.sql.schema import AFTER, Index, Row, Table
 from quorate.sql.work import Work
 

@@ -21,7 +21,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import apsw
 from msgspec import msgpack
 
-from quorate.protocols.transactions import KEY_BYTES_MAX, Span, encode_ordered
+from quorate.common.range_messages import KEY_BYTES_MAX, Span
+from quorate.common.range_values import encode_ordered
 from quorate.sql.errors import IntegrityError, InternalError, unsupported
 from quorate.sql.text import quoted
 from quorate.sql.work import Work

@@ -12,8 +12,8 @@ from msgspec import msgpack
 from sortedcontainers import SortedDict
 
 from quorate.api import SyncRangeTransaction
+from quorate.common.range_messages import KEY_BYTES_MAX, KEY_COUNT_MAX
 from quorate.kernel.errors import TooLarge
-from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX
 from quorate.sql.databases.keys import Step
 from quorate.sql.errors import DataError
 

@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from quorate.common.keys import cleanup_marker
 from quorate.kernel.errors import Refused, UsageError
-from quorate.store import cleanups
 
 T = TypeVar("T")
 
@@ -129,7 +129,7 @@ class Layout:
             raise UsageError(f"the name of a database must be 1 to 200 letters, digits or _.@+-, got {name!r}")
         self.prefix = PREFIX + b"{%b}:" % name.encode()
         self.head = self.prefix + b"head"
-        self.cleanup = cleanups.marker(self.prefix)
+        self.cleanup = cleanup_marker(self.prefix)
         self.pages = self.prefix + b"page:"
         self.readers = self.prefix + b"reader:"
         self.records = self.prefix + b"record:"

@@ -2,8 +2,8 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from quorate.common.keys import prefix_end
 from quorate.sqlcore.layout import PREFIX, Head, Layout, decode
-from quorate.store import prefix_end
 
 
 async def database_sizes(

@@ -1,53 +1,12 @@
 """The replicated state machine: Redis data types, sessions and transactions, in memory over an on-disk checkpoint."""
 
-from quorate.deprecated import keep_old_names
-from quorate.storage import MemoryBase
-from quorate.store import access, decisions, leaderless, range_calls
-from quorate.store import commands as _commands  # registers the commands
-from quorate.store.access import User
-from quorate.store.backend import (
-    Backend,
-    KeyspaceInfo,
-    LocalBackend,
-    MemberInfo,
-    NodeInfo,
-    PeerInfo,
-    key_counters,
-    keyspace_reply,
-)
-from quorate.store.caller import Answer, Caller
-from quorate.store.command import (
-    BATCHES,
-    COMMANDS,
-    Batch,
-    Command,
-    CommandSpec,
-    all_keys,
-    find,
-    keys_of,
-    known_name,
-    needs_format,
-)
-from quorate.store.commands import phantoms
-from quorate.store.commands.arguments import ScanOptions
-from quorate.store.commands.etcd import ETCD_STATE
-from quorate.store.commands.queues import queue_counts
-from quorate.store.commands.stream_arguments import StreamRead, stream_read
-from quorate.store.commands.tenures import GRANTED_PREFIX, LAST_EPOCH, all_tenures, tenure_counts
-from quorate.store.commands.transactions import (
-    Hold,
-    Watch,
-    named_keys,
-    needs_space,
-    transaction,
-    transaction_parts,
-)
-from quorate.store.first_release.replay import FirstRelease
-from quorate.store.glob import Glob
-from quorate.store.limits import ARGUMENT_BYTES_MAX, Limits
-from quorate.store.lua.calls import SHARD_MARK
-from quorate.store.queues import messages as queue_messages
-from quorate.store.reply import (
+from quorate.common import queue_messages
+from quorate.common.backend import Backend, Change, KeyspaceInfo, NodeInfo, PeerInfo, keyspace_reply
+from quorate.common.caller import Answer, Caller
+from quorate.common.commands import Command, Hold, Watch, needs_format, transaction, transaction_parts
+from quorate.common.keys import GRANTED_PREFIX, prefix_end
+from quorate.common.limits import ARGUMENT_BYTES_MAX, Limits
+from quorate.common.reply import (
     NEEDS_LOG,
     NIL_ARRAY,
     OK,
@@ -67,13 +26,29 @@ from quorate.store.reply import (
     unknown_command,
     wrong_arity,
 )
-from quorate.store.slots import SLOT_COUNT, place_of, slot_of
+from quorate.common.slots import SLOT_COUNT, place_of, slot_of
+from quorate.common.stream_reads import StreamRead, stream_read
+from quorate.datatypes.values import is_lasting
+from quorate.kernel.deprecation import keep_old_names
+from quorate.storage import MemoryBase
+from quorate.store import access, decisions, leaderless, range_calls
+from quorate.store import commands as _commands  # registers the commands
+from quorate.store.access import User
+from quorate.store.backend import LocalBackend, MemberInfo, key_counters
+from quorate.store.command import BATCHES, COMMANDS, Batch, CommandSpec, all_keys, find, keys_of, known_name
+from quorate.store.commands import phantoms
+from quorate.store.commands.arguments import ScanOptions
+from quorate.store.commands.etcd import ETCD_STATE
+from quorate.store.commands.queues import queue_counts
+from quorate.store.commands.tenures import LAST_EPOCH, all_tenures, tenure_counts
+from quorate.store.commands.transactions import named_keys, needs_space
+from quorate.store.first_release.replay import FirstRelease
+from quorate.store.glob import Glob
+from quorate.store.lua.calls import SHARD_MARK
 from quorate.store.state import eviction_settings as maxmemory
 from quorate.store.state import log_time, page_audit
 from quorate.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
-from quorate.store.state.ordered_keys import Cursors, keys_in_order, prefix_end
-from quorate.store.state.space import Change
-from quorate.store.state.values import is_lasting
+from quorate.store.state.ordered_keys import Cursors, keys_in_order
 
 assert _commands.__name__, "importing the package registers the commands"
 

@@ -9,24 +9,17 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from quorate.store.command import Command
-from quorate.store.commands.transactions import named_keys, needs_space, transaction_parts
+from quorate.common.commands import Command, transaction_parts
+from quorate.common.keys import CLEANUP_PREFIXES, CLEANUP_SUFFIX
+from quorate.store.commands.transactions import named_keys, needs_space
 
-_SUFFIX: Final = b"~cleanup"
 _MARKER_COUNT_MAX: Final = 16
-_OWN_PREFIXES: Final = (b"quorate:", b"sql:")
-
-
-def marker(prefix: bytes) -> bytes:
-    """Return the key that a cleanup deletes in order to write below a prefix."""
-    assert prefix.startswith(_OWN_PREFIXES), "only services and SQL clean up"
-    return prefix + _SUFFIX
 
 
 def is_declared(deleted: Iterable[bytes], written: Iterable[bytes]) -> bool:
     """Return whether the markers among the deleted keys cover all written keys."""
-    markers = (key for key in deleted if key.endswith(_SUFFIX) and key.startswith(_OWN_PREFIXES))
-    prefixes = tuple(key.removesuffix(_SUFFIX) for key in islice(markers, _MARKER_COUNT_MAX))
+    markers = (key for key in deleted if key.endswith(CLEANUP_SUFFIX) and key.startswith(CLEANUP_PREFIXES))
+    prefixes = tuple(key.removesuffix(CLEANUP_SUFFIX) for key in islice(markers, _MARKER_COUNT_MAX))
     return all(key.startswith(prefixes) for key in written)
 
 

@@ -8,28 +8,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Flag, auto
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar, final
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.deprecated import warn_deprecated
-from quorate.kernel import Codec, RequestKey
-from quorate.store.reply import Reply, ReplyError, wrong_arity
+from quorate.common.commands import Command
+from quorate.common.key_positions import keys_at
+from quorate.common.reply import Reply, ReplyError, wrong_arity
+from quorate.kernel import Codec
+from quorate.kernel.deprecation import warn_deprecated
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space
-
-
-@final
-class Command(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """One command of one caller. Immutable."""
-
-    # Number of the database it runs in; 0 or more.
-    db: int
-    # Name in upper case, followed by the arguments as received.
-    args: list[bytes]
-    # Set if the command must be applied only once, even if it is retried.
-    key: RequestKey | None = None
 
 
 class Batch(msgspec.Struct, array_like=True, gc=False):
@@ -209,15 +199,6 @@ def find(name: bytes) -> StoreCommand | None:
     return COMMANDS.get(name) or COMMANDS.get(name.upper())
 
 
-def needs_format(feature: str, number: int) -> ReplyError:
-    """Return the error for a feature that the format of the cluster does not have yet."""
-    return ReplyError(
-        "ERR",
-        f"{feature} needs cluster format {number}; nothing was done. Upgrade all nodes, then run "
-        "`quorate rollout finalize`",
-    )
-
-
 def known_name(name: bytes) -> str:
     """Return the name of a command for logs; "?" for any other word, which may be data."""
     return name.decode() if find(name) else "?"
@@ -225,16 +206,7 @@ def known_name(name: bytes) -> str:
 
 def keys_of(spec: CommandSpec, args: Sequence[bytes]) -> list[bytes]:
     """Return the keys that a call accesses, in argument order; empty if the call is malformed."""
-    keys: list[bytes] = []
-    if spec.first_key:
-        last = spec.last_key if spec.last_key >= 0 else len(args) + spec.last_key
-        keys.extend(args[spec.first_key : last + 1 : spec.step])
-    if spec.count_at and spec.count_at < len(args):
-        text = args[spec.count_at]
-        count = int(text) if text.isdigit() and len(text) < 10 else 0
-        first = spec.count_at + 1
-        if first + count <= len(args):
-            keys.extend(args[first : first + count])
+    keys = keys_at(args, spec.first_key, spec.last_key, spec.step, spec.count_at)
     if spec.more_keys is not None:
         keys.extend(spec.more_keys(args))
     return keys

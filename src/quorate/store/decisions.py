@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from quorate.common.commands import Command
+from quorate.common.reply import OK, Reply, ReplyError, SimpleString
 from quorate.kernel import RequestKey
 from quorate.protocols.transactions import born_at
-from quorate.store.command import Command
-from quorate.store.reply import OK, Reply, ReplyError, SimpleString
 from quorate.store.state.evicted_sessions import may_begin
 
 if TYPE_CHECKING:

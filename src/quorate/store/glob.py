@@ -4,8 +4,8 @@ import re
 from collections.abc import Callable, Collection
 from typing import Final
 
-from quorate.store.limits import Limits
-from quorate.store.reply import CommandError
+from quorate.common.limits import Limits
+from quorate.common.reply import CommandError
 
 PATTERN_BYTES_MAX: Final = 512
 """Longer patterns with special characters match nothing, because compiling them would take too long."""

@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.store.command import Command, CommandSpec, keys_of
-from quorate.store.limits import ORDERED
-from quorate.store.reply import OK, CommandError, Reply, ReplyError
-from quorate.store.state.ordered_keys import DELETED, prefix_end, walk_all
+from quorate.common.commands import Command
+from quorate.common.keys import prefix_end
+from quorate.common.limits import ORDERED
+from quorate.common.reply import OK, CommandError, Reply, ReplyError
+from quorate.store.command import CommandSpec, keys_of
+from quorate.store.state.ordered_keys import DELETED, walk_all
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

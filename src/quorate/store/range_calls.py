@@ -7,15 +7,8 @@ from functools import cache, partial
 from itertools import filterfalse
 from typing import Final, NamedTuple, TypeAlias
 
-from quorate.kernel import FORMAT, LogIndex
-from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
-from quorate.storage import MemoryBase
-from quorate.store import moves, range_scripts
-from quorate.store.command import COMMANDS, Command, Where, keys_of, needs_format
-from quorate.store.commands import phantoms
-from quorate.store.commands.scripts import SCRIPT_PREFIX
-from quorate.store.commands.transactions import TransactionBody, Watch, run_transaction, transaction_body
-from quorate.store.limits import (
+from quorate.common.commands import Command, TransactionBody, Watch, needs_format, transaction_body
+from quorate.common.limits import (
     ARGUMENT_BYTES_MAX,
     CAPACITY_CODES,
     LONG_VALUES_FORMAT,
@@ -24,17 +17,26 @@ from quorate.store.limits import (
     Limits,
     PageLimits,
 )
+from quorate.common.range_values import LargeCollection, Plain
+from quorate.common.reply import CommandError, Reply, ReplyError, reply_bytes, unknown_command
+from quorate.datatypes import rows
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.plain import assemble, to_plain
+from quorate.datatypes.rows import is_valid, type_name
+from quorate.datatypes.snapshot import MissingRowError, Read, Snapshot, read_in_parts
+from quorate.kernel import FORMAT, LogIndex
+from quorate.protocols.transactions import KEY_BYTES_MAX, KEY_COUNT_MAX, RESERVED, Rows
+from quorate.storage import MemoryBase
+from quorate.store import moves, range_scripts
+from quorate.store.command import COMMANDS, Where, keys_of
+from quorate.store.commands import phantoms
+from quorate.store.commands.scripts import SCRIPT_PREFIX
+from quorate.store.commands.transactions import run_transaction
 from quorate.store.lua.host import Host
-from quorate.store.pages.head import Head
 from quorate.store.random_stream import Stream
-from quorate.store.range_pages import rows
 from quorate.store.range_pages.move_source import MoveSource, OutdatedError
-from quorate.store.range_pages.plain import LargeCollection, Plain, assemble, to_plain
 from quorate.store.range_pages.probe import Probe
-from quorate.store.range_pages.rows import is_valid, type_name
-from quorate.store.range_pages.snapshot import MissingRowError, Read, Snapshot, read_in_parts
 from quorate.store.range_pages.space import RangePages
-from quorate.store.reply import CommandError, Reply, ReplyError, reply_bytes, unknown_command
 from quorate.store.state import scan_cursors as scan_cursors  # noqa: PLC0414  (for the listing of keys)
 from quorate.store.state.checkpoint_format import pack_reply, unpack_reply
 from quorate.store.state.machine import KeyValueStore

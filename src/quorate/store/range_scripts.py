@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from quorate.common.reply import ReplyError, printable
 from quorate.store.access import Guard
 from quorate.store.access.scopes import opened
 from quorate.store.command import COMMANDS, Where, keys_of
 from quorate.store.lua.host import sha1_hex
-from quorate.store.reply import ReplyError, printable
 
 FORMAT: Final = 3
 _CALLS_OF_PORT: Final = (b"TIME", b"PING", b"ECHO")

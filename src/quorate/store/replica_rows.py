@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
+from quorate.datatypes.values import decode_entry, encode_entry
 from quorate.store.state.machine import KeyValueStore
 from quorate.store.state.ordered_keys import DELETED, walk_all
-from quorate.store.state.values import decode_entry, encode_entry
 
 
 def all_rows(store: KeyValueStore, start: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -18,7 +18,7 @@ import pytest
 import redis
 
 import quorate.sync
-from quorate.api import KeyRing
+from quorate.runtime.encryption import KeyRing
 from tests.contract.conftest import ADMIN_PASSWORD
 from tests.contract.test_lost_directories import flip_bit
 from tests.contract.test_own_backups import run as operate

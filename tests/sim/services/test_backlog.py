@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
-from quorate.api.apps.scaling import Scaling
 from quorate.lab.campaigns import Fleet
 from quorate.server import Timing
 from quorate.services import Limit
 from quorate.services.backlog import Backlog, read_backlogs, work_sources
 from quorate.services.workflows import signal, sleep, workflow
 from quorate.sim import World
+from quorate.workers.scaling import Scaling
 
 pytestmark = pytest.mark.slow
 

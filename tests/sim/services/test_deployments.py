@@ -3,13 +3,13 @@
 import pytest
 
 from quorate.client.contention import Contender
+from quorate.common.queue_messages import Declared, Limit
 from quorate.kernel import seconds
 from quorate.lab.campaigns import SimOptions, run_one
 from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.store.queues.dispatch import Dispatch
 from quorate.store.queues.limits import Groups
-from quorate.store.queues.messages import Declared, Limit
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

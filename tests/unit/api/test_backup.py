@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from quorate.api import examine, restore_snapshot, save_snapshot
-from quorate.api.joining import CELL_BYTES_MAX, PIECE_BYTES, batches
+from quorate.backups.backup import restore_snapshot, save_snapshot
+from quorate.backups.joining import CELL_BYTES_MAX, PIECE_BYTES, batches
 from quorate.clocks import HybridStamp
 from quorate.env import Disk
 from quorate.kernel import NodeId, Record
 from quorate.kernel.errors import Corrupt, QuorateError, Refused, UsageError
+from quorate.process.maintenance import examine
 from quorate.protocols.leaderless import RECORDS, Adopted, Born, Delete, Hinted, Preferences, Put, Stored, rule_named
 from quorate.runtime import lock_directory, real_env, worker
 from quorate.server import (

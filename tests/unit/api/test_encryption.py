@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 import quorate.sync
-from quorate.api import KeyRing, add_key, backups, decrypted, encrypting
-from quorate.api.backups.repository import SEALED_MAGIC
+from quorate import backups
+from quorate.backups.repository import SEALED_MAGIC
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.runtime.encryption import KeyRing, add_key, decrypted, encrypting
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.api.transfer.in_flight import InFlight
+from quorate.transfer.in_flight import InFlight
 
 
 def run(fails_at=None):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from quorate.api.process import _watch_nodes
+from quorate.process.running import _watch_nodes
 
 
 class Lines(io.StringIO):

@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from quorate.api import load_config, run_local_cluster, write_cluster, write_local_configs
-from quorate.api.local_configs import move_ports, pin_data
 from quorate.kernel.errors import ConfigError
+from quorate.process.config_file import load_config
+from quorate.process.local_configs import move_ports, pin_data, write_local_configs
+from quorate.process.provisioning import write_cluster
+from quorate.process.running import run_local_cluster
 from quorate.runtime import free_address, lock_directory, make_certificates
 
 

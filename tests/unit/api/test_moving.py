@@ -8,8 +8,12 @@ import pytest
 
 import quorate
 import quorate.sync
-from quorate.api import Member, backups, load_config, move_store, serve_real
+from quorate import backups
+from quorate.api import Member
+from quorate.backups.moving import move_store
 from quorate.kernel.errors import ForeignData, UsageError
+from quorate.process.config_file import load_config
+from quorate.process.running import serve_real
 from quorate.runtime import free_address
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

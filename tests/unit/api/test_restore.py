@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.api import Member, backups, serve_real
-from quorate.api.backups.founding import _group_digest
+from quorate import backups
+from quorate.api import Member
+from quorate.backups.founding import _group_digest
 from quorate.client import move_keys
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.process.running import serve_real
 from quorate.server import SYSTEM_DB, open_state
 from quorate.store import MemoryBase, etcd
 

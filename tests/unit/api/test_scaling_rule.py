@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from quorate.api.apps.scaling import Scaling
 from quorate.services.backlog import Backlog
+from quorate.workers.scaling import Scaling
 
 RULE = Scaling(0, 8, idle_s=60)
 

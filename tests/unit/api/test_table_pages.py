@@ -6,7 +6,7 @@ import random
 import apsw
 import pytest
 
-from quorate.api.backups import table_pages
+from quorate.backups import table_pages
 from quorate.sqlcore import BLOCK_BYTES, NO_TAG, BlockIndex, Changes, Head, Layout, NewVersion, find_block, page_name
 from tests.searches import search
 

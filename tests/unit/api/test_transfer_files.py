@@ -5,12 +5,12 @@ import tracemalloc
 
 import pytest
 
-from quorate.api.transfer.importer import open_file
-from quorate.api.transfer.pieces import Digest, Name, pieces_of
-from quorate.api.transfer.rdb_files import RdbWriter
 from quorate.kernel.errors import UsageError
 from quorate.store import rdb
 from quorate.store.rdb import source
+from quorate.transfer.importer import open_file
+from quorate.transfer.pieces import Digest, Name, pieces_of
+from quorate.transfer.rdb_files import RdbWriter
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, REFUSED, VALUES
 
 

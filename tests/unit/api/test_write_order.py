@@ -7,13 +7,13 @@ from math import inf
 
 import pytest
 
-from quorate.api.transfer import write_order
-from quorate.api.transfer.keyspaces import load_command
-from quorate.api.transfer.pieces import Name, Piece, pieces_of
-from quorate.api.transfer.scratch import Sorter
+from quorate.datatypes.pages.names import key_of
 from quorate.kernel import LogIndex
 from quorate.store import Command, KeyValueStore, MemoryBase, rdb
-from quorate.store.pages.names import key_of
+from quorate.transfer import write_order
+from quorate.transfer.keyspaces import load_command
+from quorate.transfer.pieces import Name, Piece, pieces_of
+from quorate.transfer.scratch import Sorter
 
 
 def steps(kind, elements):

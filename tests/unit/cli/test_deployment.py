@@ -9,9 +9,9 @@ import pytest
 from cryptography import x509
 from typer.testing import CliRunner
 
-from quorate.api import load_config
 from quorate.cli import app
 from quorate.kernel.errors import ConfigError
+from quorate.process.config_file import load_config
 from quorate.runtime import free_address
 
 

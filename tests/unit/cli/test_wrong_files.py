@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from quorate.api.backups.node_files import read_snapshot
-from quorate.api.range_backup import _payloads
-from quorate.api.transfer.importer import open_file
-from quorate.api.transfer.unpacking import open_unpacked
+from quorate.backups.node_files import read_snapshot
+from quorate.backups.range_backup import _payloads
 from quorate.kernel import decode_text
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.runtime import read_text
+from quorate.transfer.importer import open_file
+from quorate.transfer.unpacking import open_unpacked
 
 LINE = b'{"db":0,"key":"greeting","type":"string","value":"hello"}\n'
 PACKERS = {"gzip": gzip.compress, "bzip2": bz2.compress, "xz": lzma.compress}

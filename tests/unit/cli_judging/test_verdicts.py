@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 import typer
 
-from quorate.api import maintenance
 from quorate.check.history import DEPTH_MAX
 from quorate.cli import app, main
 from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE
 from quorate.kernel.errors import Corrupt, DiskError, UsageError
 from quorate.lab.campaigns.campaign import CampaignResult
+from quorate.process import maintenance
 
 FAILURES = [
     KeyError("a bug"),

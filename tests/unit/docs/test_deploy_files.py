@@ -12,9 +12,9 @@ import yaml
 from typer.testing import CliRunner
 
 from quorate import __version__
-from quorate.api import load_config
 from quorate.cli import app
 from quorate.doors.http.metrics import _JOB_STATES
+from quorate.process.config_file import load_config
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs" / "deployment.md").read_text()

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from quorate.store.queues.messages import NewJob, Policy, Step, worker_tenure
+from quorate.common.queue_messages import NewJob, Policy, Step, worker_tenure
 from tests.unit.store.test_queues import QUEUE, put_args
 
 WORKER = worker_tenure(QUEUE, b"ann")

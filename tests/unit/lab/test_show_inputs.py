@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from quorate.api import write_cluster
 from quorate.kernel.errors import UsageError
 from quorate.lab import tour
 from quorate.lab.show import alerts, demonstrate
+from quorate.process.provisioning import write_cluster
 from quorate.runtime import shared_files, shipped
 
 pytestmark = [pytest.mark.usefixtures("patched_once"), pytest.mark.slow]

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from quorate.api.backups.node_files import read_snapshot
+from quorate.backups.node_files import read_snapshot
 from quorate.runtime import worker
 from quorate.storage import LMDBBase, chunks_of, lmdbbase, restore_chunks
 

@@ -5,10 +5,10 @@ import random
 import msgspec
 import pytest
 
+from quorate.common.queue_messages import Found, NewJob
 from quorate.server.raft_recovery import open_state
 from quorate.store import NEEDS_LOG, Command, MemoryBase, queue_counts
 from quorate.store.queues import index
-from quorate.store.queues.messages import Found, NewJob
 from tests.unit.store.test_queue_limits import listed
 from tests.unit.store.test_queues import QUEUE, Cluster, Worker, put_args
 

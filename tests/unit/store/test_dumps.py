@@ -6,8 +6,8 @@ from math import nan
 import msgspec
 import pytest
 
+from quorate.common.limits import PageLimits
 from quorate.store import NEEDS_LOG, OK, RAISE_FORMAT, Command, Limits, rdb
-from quorate.store.limits import PageLimits
 from tests.fuzz.rdb_samples import REFUSED, STREAM, VALUES
 
 

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
+from quorate.common.limits import PageLimits
 from quorate.kernel import LogIndex
 from quorate.kernel.errors import Corrupt
 from quorate.store import OK, Command, KeyValueStore, Limits, MemoryBase, ReplyError, maxmemory, transaction
-from quorate.store.limits import PageLimits
 from quorate.store.state import eviction, eviction_ledger
 from quorate.store.state.eviction_ledger import counted_bytes
 from quorate.store.state.eviction_settings import KEY_BYTES, POLICIES, Usage

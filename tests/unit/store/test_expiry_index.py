@@ -7,13 +7,13 @@ from contextlib import closing
 
 import pytest
 
+from quorate.datatypes.values import due_of
 from quorate.kernel import errors
 from quorate.storage import LMDBBase
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, transaction
 from quorate.store.state import checkpoint, expiry_index
 from quorate.store.state.expiry_index import row_of
 from quorate.store.state.ordered_keys import live_keys
-from quorate.store.state.values import due_of
 
 KEYS = ["a", "b", "c", "d", "quorate:1", "quorate:2", "x", "y", "z"]
 SHAPES = [

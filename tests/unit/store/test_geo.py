@@ -6,13 +6,13 @@ import random
 
 import pytest
 
+from quorate.datatypes.values import SortedSet
 from quorate.doors.resp.notifications import _events
 from quorate.doors.resp.wire import encode
 from quorate.store import Limits
 from quorate.store.commands import geo_sphere
 from quorate.store.commands.geo_grid import LATITUDE_MAX, Area, members_in, position_of, score_of
 from quorate.store.state.checkpoint_format import pack_reply, unpack_reply
-from quorate.store.state.values import SortedSet
 
 
 @pytest.mark.parametrize(("name", "limit"), [("sin", math.pi), ("cos", 1.49), ("asin", 1.0), ("sin", 0.01)])

@@ -5,10 +5,10 @@ import json
 import msgspec
 import pytest
 
+from quorate.common.reply import CommandError
 from quorate.protocols.transactions import STRING, encode_ordered, term_of
 from quorate.store import Command, ReplyError, find
 from quorate.store.access import Guard, User
-from quorate.store.reply import CommandError
 
 QUEUE = b"quorate:queues:{q}"
 COUNTS = dict.fromkeys(["delayed", "blocked", "ready", "suspect", "running", "failed"], 0)

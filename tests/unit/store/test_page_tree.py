@@ -4,10 +4,10 @@ import random
 
 import pytest
 
+from quorate.common.limits import PageLimits
+from quorate.datatypes.pages.page import PageFile
+from quorate.datatypes.pages.tree import Tree
 from quorate.store import CommandError
-from quorate.store.limits import PageLimits
-from quorate.store.pages.page import PageFile
-from quorate.store.pages.tree import Tree
 
 
 class Pages(dict):

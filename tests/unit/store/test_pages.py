@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from quorate.common.limits import PageLimits
+from quorate.common.reply import Pairs
 from quorate.kernel.errors import DiskFull
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
-from quorate.store.limits import PageLimits
-from quorate.store.reply import Pairs
 from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF
 from quorate.store.state.page_audit import audit_pages
 from quorate.store.state.page_space import OWNER, PAGE

@@ -4,13 +4,13 @@ import fnmatch
 
 import pytest
 
+from quorate.common.keys import prefix_end
+from quorate.datatypes.values import Entry, Hash, List, Set, SortedSet, copy_value, decode_entry, encode_entry
 from quorate.kernel.errors import Corrupt, ForeignData
 from quorate.store import NIL_ARRAY, OK, Glob, Pairs, ReplyError, ReplySet, format_double
 from quorate.store.commands.long_double import add, extended, printed
 from quorate.store.random_stream import Stream
 from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
-from quorate.store.state.ordered_keys import prefix_end
-from quorate.store.state.values import Entry, Hash, List, Set, SortedSet, copy_value, decode_entry, encode_entry
 
 
 def test_patterns_match_as_shell_patterns_do() -> None:

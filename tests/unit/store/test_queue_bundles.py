@@ -5,11 +5,11 @@ import random
 import msgspec
 import pytest
 
+from quorate.common.queue_messages import NewJob, Outcome, job_key
 from quorate.server.raft_recovery import open_state
 from quorate.store import Command, MemoryBase, transaction
 from quorate.store.commands import queues
 from quorate.store.queues import index
-from quorate.store.queues.messages import NewJob, Outcome, job_key
 from tests.searches import search
 from tests.unit.store.test_queues import HOUR_MS, QUEUE, Cluster, Worker, put_args
 

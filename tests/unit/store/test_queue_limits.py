@@ -5,10 +5,7 @@ import random
 import msgspec
 import pytest
 
-from quorate.server.raft_recovery import open_state
-from quorate.store import Command, MemoryBase, ReplyError
-from quorate.store.queues import index
-from quorate.store.queues.messages import (
+from quorate.common.queue_messages import (
     Declared,
     Found,
     Limit,
@@ -20,6 +17,9 @@ from quorate.store.queues.messages import (
     Step,
     TakenWithNotes,
 )
+from quorate.server.raft_recovery import open_state
+from quorate.store import Command, MemoryBase, ReplyError
+from quorate.store.queues import index
 from tests.searches import search
 from tests.unit.store.test_queues import QUEUE, Cluster, Worker, put_args
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorate.store.queues.messages import NewJob
+from quorate.common.queue_messages import NewJob
 from quorate.store.queues.shares import PATIENCE_MS, shares_of
 from tests.searches import search
 from tests.unit.store.test_queues import Cluster, Worker, put_args

@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.common.queue_messages import NewJob, Outcome, Policy, Put, Step, Taken, Verdict, worker_tenure
 from quorate.kernel import LogIndex, NodeId
 from quorate.server.raft_recovery import founding_mark, open_state
 from quorate.store import Command, MemoryBase, ReplyError, queue_counts, transaction
 from quorate.store.queues import index
-from quorate.store.queues.messages import NewJob, Outcome, Policy, Put, Step, Taken, Verdict, worker_tenure
 
 QUEUE = b"quorate:queues:{q}"
 HOUR_MS = 3_600_000

@@ -6,9 +6,9 @@ from math import nan
 import msgspec
 import pytest
 
+from quorate.datatypes.values import decode_entry, encode_entry, is_head
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
 from quorate.store import OK, Command, Limits, ReplyError, page_audit, rdb, transaction
-from quorate.store.state.values import decode_entry, encode_entry, is_head
 
 ELEMENTS = [(b"m%d" % number, number % 5 - 2.0) for number in range(30)]
 MEMBERS, RANKS = sorted(ELEMENTS, key=rdb.member_key), sorted(ELEMENTS, key=rdb.rank_key)

@@ -9,18 +9,13 @@ from quorate.api.blocking import signatures
 from quorate.api.blocking.batch import BatchJob, DaskClient, K, Mapper, V, arrow_reader, check_executor
 from quorate.api.blocking.batch_results import publishing
 from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
-from quorate.api.online_backup import create_backup
-from quorate.api.range_backup import restore_backup, save_backup
 from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value, move_keys, to_bytes
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, UsageError
 
 T = TypeVar("T")
 
-create_backup_sync = blocking(create_backup)
-save_backup_sync = blocking(save_backup)
 move_keys_sync = blocking(move_keys)
-restore_backup_sync = blocking(restore_backup)
 
 
 class SyncRangeTransaction(Twin[RangeTransaction]):

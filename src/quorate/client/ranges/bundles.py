@@ -7,9 +7,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeAlias
 
+from quorate.common.keys import PAGES
+from quorate.common.range_messages import BUNDLE_COUNT_MAX, REQUESTS, Commit, Commits, Get, Request, Rows, Vote
 from quorate.kernel.errors import IndefiniteError, QuorateError
-from quorate.protocols.transactions import BUNDLE_COUNT_MAX, REQUESTS, Commit, Commits, Get, Request, Rows, Vote
-from quorate.store import range_calls
 
 Outcome: TypeAlias = Rows | Vote | bool
 """A response; or, for a request that must be sent alone, whether it may have had its effect already."""
@@ -73,7 +73,7 @@ def _kind_of(request: Request) -> Hashable:
     """Return a value that is equal for requests that can share a bundle; None if it must be sent alone."""
     if type(request) is Get:
         is_small = len(request.keys) <= (1 if request.is_latest else _KEY_COUNT_MAX)
-        is_small = is_small and max(request.keys, default=b"") < range_calls.rows.PAGES[0]  # see `key_for_pages`
+        is_small = is_small and max(request.keys, default=b"") < PAGES[0]  # see `key_for_pages`
         return (request.at, request.is_latest) if is_small and not request.staleness_us else None
     is_small = type(request) is Commit and len(request.writes) + len(request.compared.points) <= 2 * _KEY_COUNT_MAX
     return Commit if is_small and len(REQUESTS.encode(request)) <= _COMMIT_BYTES_MAX else None

@@ -12,12 +12,11 @@ from quorate.client.origins import Origins
 from quorate.client.ranges.bundles import Bundler
 from quorate.client.ranges.indexes import Indexer
 from quorate.client.values import Key, check_limit, to_bytes, to_names
-from quorate.kernel import TimeSpan, seconds
-from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
-from quorate.protocols.transactions import (
+from quorate.common.keys import prefix_end
+from quorate.common.limits import ARGUMENT_BYTES_MAX
+from quorate.common.range_messages import (
     COMMAND,
     END,
-    EXPIRING,
     KEY_BYTES_MAX,
     REQUESTS,
     RESERVED,
@@ -30,9 +29,10 @@ from quorate.protocols.transactions import (
     Scan,
     Span,
     make_id,
-    split_expiry,
 )
-from quorate.store import ARGUMENT_BYTES_MAX, prefix_end
+from quorate.common.range_values import EXPIRING, split_expiry
+from quorate.kernel import TimeSpan, seconds
+from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 
 PAGE_ROW_COUNT: Final = 1_000
 _RETRY_FOR: Final = seconds(10)

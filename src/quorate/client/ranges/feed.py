@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedDict
 
-from quorate.store import range_calls
+from quorate.common.range_values import Plain
 
 BUFFER_BYTES: Final = 32 << 20
 _OVERHEAD_BYTES: Final = 400
@@ -15,7 +15,7 @@ class Committed(NamedTuple):
     """All writes with one commit time; the value of a deletion is None. Resume a feed with `since=time`."""
 
     time: int
-    writes: dict[bytes, range_calls.Plain | None]
+    writes: dict[bytes, Plain | None]
 
 
 async def earliest(

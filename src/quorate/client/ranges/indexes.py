@@ -18,24 +18,22 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from quorate.kernel import Codec
-from quorate.kernel.errors import TooLarge, UsageError
-from quorate.protocols.transactions import (
+from quorate.common.range_messages import (
     CATALOG,
     KEY_BYTES_MAX,
     KEY_COUNT_MAX,
     RESERVED,
     STRING,
-    TERM_BYTES_MAX,
     Commit,
     Get,
     Keys,
     Request,
     Span,
     Vote,
-    encode_ordered,
-    term_of,
 )
+from quorate.common.range_values import TERM_BYTES_MAX, encode_ordered, term_of
+from quorate.kernel import Codec
+from quorate.kernel.errors import TooLarge, UsageError
 
 Term: TypeAlias = str | float | enum.Enum | UUID | date | None
 

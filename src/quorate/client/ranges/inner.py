@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
 from quorate.client.ranges.transaction import RangeTransaction
+from quorate.common.range_messages import Check
 from quorate.kernel.errors import UsageError
-from quorate.protocols.transactions import Check
 
 if TYPE_CHECKING:
     from quorate.client.ranges.keyspace import RangeKeyspace

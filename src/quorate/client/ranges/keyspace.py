@@ -16,20 +16,10 @@ from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, RangeTransaction
 from quorate.client.values import Key, Value
+from quorate.common.range_messages import SECOND_US, Commit, Describe, Get, Keys, RangeInfo, Row, Scan, Span
+from quorate.common.range_values import Plain
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
-from quorate.protocols.transactions import (
-    SECOND_US,
-    Commit,
-    Describe,
-    Get,
-    Keys,
-    RangeInfo,
-    Row,
-    Scan,
-    Span,
-)
-from quorate.store import range_calls
 
 if TYPE_CHECKING:
     from quorate.client.database import Database
@@ -49,7 +39,7 @@ class Version(NamedTuple):
 
     key: bytes
     time: int
-    value: range_calls.Plain | None
+    value: Plain | None
 
 
 class Attempts:

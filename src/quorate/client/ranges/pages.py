@@ -4,23 +4,23 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel
-from quorate.protocols.transactions import RESERVED, Get, Row, Scan, Span
-from quorate.store import range_calls
+from quorate.common.keys import GARBAGE_ROWS, PAGES
+from quorate.common.range_messages import RESERVED, Get, Row, Scan, Span
+from quorate.common.range_values import Plain
 
-rows = range_calls.rows
-
-STORED_SPANS: Final[tuple[Span, ...]] = ((b"", RESERVED), rows.GARBAGE_ROWS, rows.PAGES)
+STORED_SPANS: Final[tuple[Span, ...]] = ((b"", RESERVED), GARBAGE_ROWS, PAGES)
 """All rows that a backup needs."""
 
 
-async def value_at(channel: Channel, key: bytes, time: int, stored: bytes | None) -> range_calls.Plain | None:
+async def value_at(channel: Channel, key: bytes, time: int, stored: bytes | None) -> Plain | None:
     """Return a version of a key as built-in types."""
+    from quorate.datatypes.plain import assemble  # most clients never need the formats of collections
 
     async def read(keys: list[bytes]) -> list[Row]:
         found: list[Row] = (await channel.ask(Get([key, *keys], time))).rows  # rights to the key cover its pages
         return found[1:]
 
-    return await range_calls.assemble(key, stored, read) if stored else None
+    return await assemble(key, stored, read) if stored else None
 
 
 async def _stored(channel: Channel, span: Span, at: int) -> AsyncIterator[tuple[bytes, bytes]]:
@@ -31,6 +31,8 @@ async def _stored(channel: Channel, span: Span, at: int) -> AsyncIterator[tuple[
 
 async def check_pages(channel: Channel, at: int) -> list[str]:
     """Return a sentence for each collection with leaked or missing pages. Pages without a head are being removed."""
+    from quorate.datatypes import rows
+
     # By owner row: the key, the pages that must be there, and the pages that were cut off.
     keys: dict[bytes, bytes] = {}
     roots: dict[bytes, list[bytes]] = {}
@@ -42,8 +44,8 @@ async def check_pages(channel: Channel, at: int) -> list[str]:
             if keys.setdefault(owner, key) != key:
                 problems.append(f"{key!r} has the pages of {keys[owner]!r}")
             roots.setdefault(owner, [tree.root for tree in head.trees() if tree.root])
-    async for key, _stored_value in _stored(channel, rows.GARBAGE_ROWS, at):
-        owner = rows.PAGES[0] + key[len(rows.PAGES[0]) : rows.OWNER_BYTES]
+    async for key, _stored_value in _stored(channel, GARBAGE_ROWS, at):
+        owner = PAGES[0] + key[len(PAGES[0]) : rows.OWNER_BYTES]
         cut.setdefault(owner, []).append(key[rows.OWNER_BYTES :])
     for owner, key in keys.items():
         children, is_owned = dict[bytes, list[bytes]](), False

@@ -17,10 +17,8 @@ from quorate.client.participants import add_command
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
 from quorate.client.ranges.reads import RangeReads
 from quorate.client.values import Key, Value
-from quorate.env import restarted
-from quorate.kernel import TimeSpan, seconds
-from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
-from quorate.protocols.transactions import (
+from quorate.common.keys import is_page_row
+from quorate.common.range_messages import (
     DONE,
     KEY_COUNT_MAX,
     SCANNED_COUNT_MAX,
@@ -34,7 +32,9 @@ from quorate.protocols.transactions import (
     Vote,
     joined_spans,
 )
-from quorate.store import range_calls
+from quorate.env import restarted
+from quorate.kernel import TimeSpan, seconds
+from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 
 if TYPE_CHECKING:
     from quorate.client.database import Database
@@ -187,7 +187,7 @@ class RangeTransaction(RangeReads):
     def put_stored(self, key: bytes, stored: bytes | None) -> None:
         """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""
         self._require_open()
-        self._writes[key if isinstance(key, bytes) and range_calls.rows.is_page_row(key) else to_key(key)] = stored
+        self._writes[key if isinstance(key, bytes) and is_page_row(key) else to_key(key)] = stored
 
     def delete(self, key: Key) -> None:
         """Remove a key when the transaction commits."""

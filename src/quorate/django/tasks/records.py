@@ -12,10 +12,10 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from quorate.client import Transaction
+from quorate.common import queue_messages
 from quorate.django.tasks.framework import InvalidTask, base
 from quorate.django.tasks.values import RESULT, from_plain
 from quorate.services import Queue, decode, objects
-from quorate.store import queue_messages
 
 START_STORED_AFTER_S: Final = 0.1
 """A first attempt that ends sooner stores only its outcome."""

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from django.db import close_old_connections, reset_queries
 from django.utils.module_loading import import_string
 
-from quorate.api import App, AppQueue, BorrowedLoop
+from quorate.api import BorrowedLoop
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
 from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, progress_key, read_progress, to_result
@@ -23,6 +23,8 @@ from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Fenced, QuorateError, UsageError
 from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, is_final, objects, run_function
 from quorate.services import workflows as _workflows
+from quorate.workers.app import App
+from quorate.workers.declared import AppQueue
 
 T = TypeVar("T")
 

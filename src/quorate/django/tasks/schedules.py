@@ -6,11 +6,12 @@ from typing import Any
 import msgspec
 from django.conf import settings
 
-from quorate.api import App, SyncJob
+from quorate.api import SyncJob
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, signals
 from quorate.django.tasks.records import Progress, find_task, to_result
 from quorate.kernel.errors import UsageError
+from quorate.workers.app import App
 
 
 class _Entry(msgspec.Struct, forbid_unknown_fields=True):

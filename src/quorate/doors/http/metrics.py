@@ -6,8 +6,8 @@ Source: Prometheus exposition formats, text format 0.0.4.
 from itertools import accumulate
 from typing import Final
 
-from quorate.deprecated import OLD_METRICS
 from quorate.doors.http.metric_names import HELP
+from quorate.doors.http.old_metrics import OLD_METRICS
 from quorate.doors.http.overview import REQUEST_KINDS, Overview
 from quorate.kernel import SECOND
 from quorate.replication import BUCKETS_NS, Histogram

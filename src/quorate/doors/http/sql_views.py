@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from quorate import sqlcore
 from quorate.client import Database, LocalExecutor
 from quorate.doors.http.routes import PAGE_COUNT, Action, View
 from quorate.doors.http.visitor import Visitor
+from quorate.services import sql_activity
 
 
 class Databases(View):
@@ -22,17 +22,17 @@ class Databases(View):
         node, rows = Database(LocalExecutor(visitor.node, visitor.env)), list[dict[str, object]]()
         if self.name:
             keyspace, _, name = self.name.rpartition("/")
-            activity = await sqlcore.sql_activity_of(visitor.db, sqlcore.ListedDatabase(keyspace, name))
-            found = await sqlcore.database_named(node, keyspace, name)
+            activity = await sql_activity.sql_activity_of(visitor.db, sql_activity.ListedDatabase(keyspace, name))
+            found = await sql_activity.database_named(node, keyspace, name)
             return {"databases": [found._asdict() | {"activity": activity}], "next": None}
         first, _, after = self.after.rpartition("/")
-        for keyspace in [one for one in await sqlcore.keyspaces_with_sql(node) if one >= first]:
-            async for found in sqlcore.databases_in(node, keyspace, after if keyspace == first else ""):
+        for keyspace in [one for one in await sql_activity.keyspaces_with_sql(node) if one >= first]:
+            async for found in sql_activity.databases_in(node, keyspace, after if keyspace == first else ""):
                 if not visitor.may_read_database(found.turn):
                     continue
                 if len(rows) == PAGE_COUNT:
                     return {"databases": rows, "next": f"{rows[-1]['keyspace']}/{rows[-1]['name']}"}
-                rows.append(found._asdict() | {"activity": await sqlcore.sql_activity_of(visitor.db, found)})
+                rows.append(found._asdict() | {"activity": await sql_activity.sql_activity_of(visitor.db, found)})
         return {"databases": rows, "next": None}
 
 
@@ -45,8 +45,8 @@ class EndTransaction(Action):
 
     async def answer(self, visitor: Visitor) -> str:
         """End it."""
-        database = sqlcore.ListedDatabase(self.keyspace, self.name)
-        return await sqlcore.end_sql_transaction(visitor.db, database, self.id)
+        database = sql_activity.ListedDatabase(self.keyspace, self.name)
+        return await sql_activity.end_sql_transaction(visitor.db, database, self.id)
 
 
 ROUTES: Final[dict[str, type[View] | type[Action]]] = {"databases": Databases, "transaction/end": EndTransaction}

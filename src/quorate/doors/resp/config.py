@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from quorate.deprecated import warn_deprecated
 from quorate.kernel import SECOND, Duration
+from quorate.kernel.deprecation import warn_deprecated
 from quorate.kernel.errors import ConfigError
 from quorate.store import ARGUMENT_BYTES_MAX
 

@@ -23,8 +23,8 @@ from typing import Any, Final
 
 import hiredis
 
+from quorate.common import limits as store_limits
 from quorate.doors.resp.inline import split_inline
-from quorate.store import limits as store_limits
 
 Request = list[bytes]
 

@@ -6,9 +6,10 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
+from quorate.common import subscriptions
 from quorate.env import Background
 from quorate.kernel.errors import OperationError
-from quorate.store import Backend, Change, ReplyError, subscriptions
+from quorate.store import Backend, Change, ReplyError
 
 _RETRY_S: Final = 0.2
 

@@ -5,7 +5,6 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from quorate.deprecated import old_code
 from quorate.doors.access import Users
 from quorate.doors.resp import commands, dispatch
 from quorate.doors.resp.config import RespConfig
@@ -13,6 +12,7 @@ from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.shared import SharedState
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, seconds
+from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import UsageError
 from quorate.replication import Timings
 from quorate.store import Backend

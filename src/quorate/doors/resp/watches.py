@@ -4,8 +4,9 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from quorate.common import subscriptions
 from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
-from quorate.store import Backend, Change, ReplyError, subscriptions
+from quorate.store import Backend, Change, ReplyError
 
 
 class Watches(Subscribers[tuple[int, bytes], Subscriber]):

@@ -1,6 +1,6 @@
 """Encodes replies for RESP2 and RESP3.
 
-The most common replies are checked first and take a few hundred nanoseconds. `quorate.store.reply` has a table of the
+The most common replies are checked first and take a few hundred nanoseconds. `quorate.common.reply` has a table of the
 encodings.
 
 Source: Redis serialization protocol specification, versions 2 and 3.

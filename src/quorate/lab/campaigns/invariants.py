@@ -10,6 +10,7 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from quorate.common import limits as store_limits
 from quorate.kernel import Event, GroupId, Instant, LogIndex, NodeId, Output, Record
 from quorate.lab.campaigns.derived import check_derived
 from quorate.lab.campaigns.options import Failed
@@ -28,7 +29,6 @@ from quorate.replication import Sink
 from quorate.server import Replica
 from quorate.storage import Base
 from quorate.store import Command, KeyValueStore, page_audit
-from quorate.store import limits as store_limits
 
 Effect = tuple[int, int, int, int]
 """The effect of an entry: checksum of the replies, revision, log time, number of keys."""

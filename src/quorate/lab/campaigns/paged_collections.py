@@ -4,12 +4,12 @@ import random
 from typing import Any, Final
 
 from quorate.client import Connection
+from quorate.common import limits as store_limits
 from quorate.env import Address, Env
 from quorate.kernel import LogIndex
 from quorate.lab.campaigns.exercises import Exercise
 from quorate.lab.campaigns.options import Failed
 from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError
-from quorate.store import limits as store_limits
 
 TINY_PAGES: Final = store_limits.PageLimits(
     whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=3

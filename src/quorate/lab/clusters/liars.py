@@ -16,6 +16,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.crypto import Signed, Signer, SimulatedKeys
 from quorate.kernel import (
     Call,
     Called,
@@ -34,7 +35,6 @@ from quorate.kernel import (
     TimerFired,
 )
 from quorate.kernel.errors import UsageError
-from quorate.protocols.crypto import Signed, Signer, SimulatedKeys
 from quorate.protocols.ordering import Propose, Replicator, RoleChanged
 
 LIES: Final = ("equivocation", "silence", "replay", "forgery", "garbage")

@@ -1,6 +1,6 @@
 """Compare replication designs under the same load and faults."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 from quorate.lab.compare.anomalies import show_anomaly
 from quorate.lab.compare.card import CompareOptions, compare_designs
 from quorate.lab.compare.commit import compare_commit

@@ -3,10 +3,10 @@
 from functools import partial
 from typing import Any
 
+from quorate.crypto import Certificate, Signed, Signer, threshold, tolerated_by
 from quorate.kernel import Message, NodeId
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.byzantine import Request, Status
-from quorate.protocols.crypto import Certificate, Signed, Signer, threshold, tolerated_by
 from quorate.protocols.honeybadger.agreement import Agreement, Round
 from quorate.protocols.honeybadger.messages import Conf
 from quorate.protocols.honeybadger.subset import Subset

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from quorate.datatypes.values import V
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.pipeline import Hook
 from quorate.kernel import NodeId, RequestKey
@@ -14,7 +15,6 @@ from quorate.replication.requests import ReadBatch
 from quorate.store import Command, CommandSpec, Reply
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.space import Space
-from quorate.store.state.values import V
 
 
 @exhibit(

@@ -1,6 +1,6 @@
 """Server processes on this machine: their life, clocks and ports, and proxies for faults on the links between them."""
 
-from quorate.deprecated import keep_old_names
+from quorate.kernel.deprecation import keep_old_names
 from quorate.lab.processes.children import Children
 from quorate.lab.processes.clocks import FakeClocks
 from quorate.lab.processes.programs import NotInstalled, client_library, program

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from quorate.crypto import threshold
 from quorate.kernel import NodeId
 from quorate.lab.museum.byzantine import ConfOfAllValues, WithoutConf
-from quorate.protocols.crypto import threshold
 from quorate.protocols.honeybadger import FIXED_COINS, Agreement, Aux, Coin, Conf, Estimate, Vote
 
 _A, _B, _VICTIM, _LIAR = _NODES = tuple(map(NodeId, (1, 2, 3, 4)))

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from quorate.api import load_config
 from quorate.lab.show.stage import table
+from quorate.process.config_file import load_config
 from quorate.server import Config, Keyspace, Site, load, users_in
 from quorate.store import access
 

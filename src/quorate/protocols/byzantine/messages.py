@@ -4,8 +4,8 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.crypto import Certificate, Digest, Signed
 from quorate.kernel import Message, NodeId, Output, Record
-from quorate.protocols.crypto import Certificate, Digest, Signed
 from quorate.protocols.ordering import SnapshotMarker
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]

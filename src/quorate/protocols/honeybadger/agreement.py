@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.crypto import threshold, tolerated_by
 from quorate.kernel import NodeId
-from quorate.protocols.crypto import threshold, tolerated_by
 from quorate.protocols.honeybadger.messages import Aux, Coin, Conf, Estimate, Vote
 
 FIXED_COINS: Final = (True, False)

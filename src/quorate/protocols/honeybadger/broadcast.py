@@ -5,8 +5,8 @@ Source      Bracha 1987, with the erasure code of Cachin & Tessaro 2005; figure 
 
 from itertools import islice
 
+from quorate.crypto import erasure, merkle, tolerated_by
 from quorate.kernel import NodeId
-from quorate.protocols.crypto import erasure, merkle, tolerated_by
 from quorate.protocols.honeybadger.messages import Echo, Ready, Stripe, Value
 
 

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.crypto import Signed, digest_of, quorum_of, threshold, tolerated_by
 from quorate.kernel import Codec, Malformed, NodeId, Record, Send
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Block, Commit, Decided, Ledger, Request, Status
-from quorate.protocols.crypto import Signed, digest_of, quorum_of, threshold, tolerated_by
 from quorate.protocols.honeybadger.messages import MESSAGES, RECORDS, Heard, Offered, Parts
 from quorate.protocols.honeybadger.subset import Subset
 from quorate.protocols.ordering import Options, Promises, Settings

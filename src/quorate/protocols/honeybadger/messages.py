@@ -4,6 +4,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from quorate.crypto import Digest, Signed, threshold
 from quorate.kernel import Codec, Message, NodeId, Record
 from quorate.protocols.byzantine import (
     REQUEST_BYTES_MAX,
@@ -15,7 +16,6 @@ from quorate.protocols.byzantine import (
     LedgerRecord,
     Request,
 )
-from quorate.protocols.crypto import Digest, Signed, threshold
 
 
 class Stripe(msgspec.Struct, frozen=True, array_like=True, gc=False):

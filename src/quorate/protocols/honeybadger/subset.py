@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from quorate.crypto import threshold, tolerated_by
 from quorate.kernel import Codec, Malformed, NodeId
-from quorate.protocols.crypto import threshold, tolerated_by
 from quorate.protocols.honeybadger.agreement import Agreement
 from quorate.protocols.honeybadger.broadcast import Broadcast
 from quorate.protocols.honeybadger.messages import Decryption, Echo, Estimate, Part, Ready, Value, Vote

@@ -1,7 +1,7 @@
 """Leaderless replication: quorums, hints, repair, conflict rules. Source: DeCandia et al. 2007 (Dynamo)."""
 
+from quorate.common.options import LEVELS
 from quorate.protocols.leaderless.calls import (
-    LEVELS,
     Absorb,
     Batch,
     PeerDown,

@@ -1,26 +1,8 @@
 """Calls from the host to a leaderless node's machine."""
 
-from typing import Final
-
 from quorate.kernel import Call, Duration, NodeId
 from quorate.protocols.leaderless.changes import AnyChange
 from quorate.protocols.leaderless.topology import Topology
-
-LEVELS: Final = (
-    # Fire and forget: answered at once, without any guarantee.
-    "NONE",
-    # A hint on any node is enough (writes only).
-    "ANY",
-    "ONE",
-    "TWO",
-    "THREE",
-    "QUORUM",
-    "ALL",
-    "LOCAL_ONE",
-    "LOCAL_QUORUM",
-    "EACH_QUORUM",
-)
-"""Consistency levels: how many replicas must acknowledge. The names are Cassandra's, plus NONE."""
 
 
 class Request(Call, frozen=True, gc=False, tag=True):

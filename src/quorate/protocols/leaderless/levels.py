@@ -5,9 +5,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.common.options import LEVELS
 from quorate.kernel import NodeId
 from quorate.kernel.errors import UsageError
-from quorate.protocols.leaderless.calls import LEVELS
 
 COUNTS: Final = {"ONE": 1, "TWO": 2, "THREE": 3}
 READ_LEVELS: Final = tuple(level for level in LEVELS if level not in {"NONE", "ANY"})

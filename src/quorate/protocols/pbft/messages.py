@@ -2,9 +2,9 @@
 
 from typing import Any, Final
 
+from quorate.crypto import Certificate, Digest, Signed
 from quorate.kernel import Codec, Message, Record
 from quorate.protocols.byzantine import Block, Checkpoint, Commit, Count, LedgerMessage, LedgerRecord, Request
-from quorate.protocols.crypto import Certificate, Digest, Signed
 
 
 class Prepare(Message, frozen=True):

@@ -18,10 +18,10 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
+from quorate.crypto import Certificate, Signed, Signer, digest_of, quorum_of
 from quorate.kernel import CancelTimer, Duration, Message, NodeId, Record, Send, SetTimer, marks
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Commit, Decided, Ledger, Request, Status
-from quorate.protocols.crypto import Certificate, Signed, Signer, digest_of, quorum_of
 from quorate.protocols.ordering import InvariantBroken, Options, Promises, Settings
 from quorate.protocols.scp.messages import MESSAGES, RECORDS, Offer, Stated, Statement
 from quorate.protocols.scp.slot import Slot

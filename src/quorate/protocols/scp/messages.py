@@ -4,9 +4,9 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
+from quorate.crypto import Digest, Signed
 from quorate.kernel import Codec, Message, Record
 from quorate.protocols.byzantine import Block, Checkpoint, Commit, Count, LedgerMessage, LedgerRecord, Request
-from quorate.protocols.crypto import Digest, Signed
 
 Ballot = tuple[Count, Digest]
 """A counter and a value. Ballots with the same value are compatible."""

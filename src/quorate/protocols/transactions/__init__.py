@@ -1,8 +1,6 @@
 """The state of keyspaces in ranges: versions of keys, votes on transactions, and the messages about them."""
 
-from quorate.protocols.transactions.coordinator import Coordinator
-from quorate.protocols.transactions.machine import STATES, RangeMachine, RangeState, decide
-from quorate.protocols.transactions.messages import (
+from quorate.common.range_messages import (
     BATCHES,
     BUNDLE_COUNT_MAX,
     CATALOG,
@@ -52,7 +50,7 @@ from quorate.protocols.transactions.messages import (
     make_id,
     split_group,
 )
-from quorate.protocols.transactions.values import (
+from quorate.common.range_values import (
     COLLECTION,
     EXPIRING,
     TERM_BYTES_MAX,
@@ -60,6 +58,8 @@ from quorate.protocols.transactions.values import (
     split_expiry,
     term_of,
 )
+from quorate.protocols.transactions.coordinator import Coordinator
+from quorate.protocols.transactions.machine import STATES, RangeMachine, RangeState, decide
 from quorate.protocols.transactions.versions import Versions, expired_keys
 
 __all__ = [

@@ -8,8 +8,8 @@ Invariants  Any number of coordinators may work on one transaction, and each may
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from quorate.common.range_messages import Commit, Forget, Keys, Prepare, Query, Resolve, Vote, with_group
 from quorate.protocols.transactions.machine import decide
-from quorate.protocols.transactions.messages import Commit, Forget, Keys, Prepare, Query, Resolve, Vote, with_group
 
 
 @dataclass(slots=True)

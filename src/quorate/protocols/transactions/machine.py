@@ -15,8 +15,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel import Codec, marks
-from quorate.protocols.transactions.messages import (
+from quorate.common.range_messages import (
     CATALOG,
     DONE,
     END,
@@ -38,6 +37,7 @@ from quorate.protocols.transactions.messages import (
     Vote,
     born_at,
 )
+from quorate.kernel import Codec, marks
 from quorate.protocols.transactions.versions import Versions
 
 

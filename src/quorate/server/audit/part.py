@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 from typing import Final
 
+from quorate.common.audit import head_signer
 from quorate.kernel import Codec, NodeId, Output
 from quorate.kernel.errors import StorageError
-from quorate.protocols.audit import head_signer
 from quorate.protocols.byzantine import Ledger, SendBlocks, first_blocks
 from quorate.protocols.ordering import AuthoredEntry, Committed, Compact, Configuration
 from quorate.replication import Group, GroupConfig, Host, Kind, Vocabulary

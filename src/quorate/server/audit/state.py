@@ -10,11 +10,11 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.audit import AuditRecord, Proof, TreeHead
+from quorate.crypto import Certificate, Signed, Signer, merkle
 from quorate.kernel import LogIndex, NodeId
 from quorate.kernel.errors import Corrupt
-from quorate.protocols.audit import AuditRecord, Proof, TreeHead
 from quorate.protocols.byzantine import Decided
-from quorate.protocols.crypto import Certificate, Signed, Signer, merkle
 from quorate.storage import Base
 from quorate.store import Command, Reply, ReplyError
 

@@ -9,9 +9,9 @@ from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 
-from quorate.deprecated import old_code
 from quorate.doors.access import configured_users
 from quorate.env import parse_address
+from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import ConfigError
 from quorate.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MULTI_LEADER, keyspace_problems
 from quorate.server.config.keyspaces import Keyspace

@@ -10,7 +10,7 @@ from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import ConfigError
 
 if TYPE_CHECKING:
-    from quorate.protocols.crypto import Keys
+    from quorate.crypto import Keys
 
 AUDIT_GROUP: Final = GroupId(2000)
 """The number of the audit log: above the shared groups, and below those of keyspaces."""
@@ -31,7 +31,7 @@ class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @classmethod
     def dealt(cls, nodes: Sequence[NodeId], seed: bytes) -> dict[NodeId, Self]:
         """Return the keys of all nodes, derived from a secret seed."""
-        from quorate.protocols.crypto import public_key_of, threshold, tolerated_by
+        from quorate.crypto import public_key_of, threshold, tolerated_by
 
         secrets = {node: sha256(b"%d " % node + seed).hexdigest() for node in nodes}
         public = {int(node): public_key_of(secret) for node, secret in secrets.items()}
@@ -56,7 +56,7 @@ class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def keys(self, log: str, node: NodeId, members: tuple[NodeId, ...]) -> "Keys":
         """Return a node's keys for one log; raise ConfigError if they are missing or do not fit together."""
-        from quorate.protocols.crypto import Ed25519Keys, parse_key, parse_points, public_key_of, threshold
+        from quorate.crypto import Ed25519Keys, parse_key, parse_points, public_key_of, threshold
 
         if tuple(sorted(self.public)) != members:
             raise ConfigError(

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.client import Indexer, MoveStatus
+from quorate.common.keys import PAGES
 from quorate.kernel.errors import Conflict, OperationError
 from quorate.protocols.transactions import RESERVED, STRING, Commit, Get, Keys, Row, Scan
 from quorate.server.ranges.gateway import Gateway
@@ -94,7 +95,7 @@ class Target:
 
     async def erase(self, row_count: int) -> None:
         """Delete all keys and pages."""
-        spans = [(b"", RESERVED), range_calls.rows.PAGES]
+        spans = [(b"", RESERVED), PAGES]
 
         async def step() -> None:
             start, end = spans[0]

@@ -14,6 +14,7 @@ from itertools import count, pairwise
 from typing import Final
 
 from quorate.client import Indexer
+from quorate.common import limits as store_limits
 from quorate.kernel import Malformed, marks
 from quorate.kernel.errors import (
     OUTAGE_CODES,
@@ -78,9 +79,6 @@ from quorate.store import (
     range_calls,
 )
 from quorate.store import commands as store_commands
-from quorate.store import (
-    limits as store_limits,
-)
 
 log = logging.getLogger("quorate.ranges")
 rows = range_calls.rows

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from quorate.common.keys import GARBAGE_ROWS
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, HistoryCollected, Refused, TimedOut, TooLarge, Unreachable
 from quorate.protocols.transactions import (
@@ -40,7 +41,7 @@ from quorate.server.ranges.exchange import Follow, Question, QueuedClaim, Writte
 from quorate.server.ranges.host import Shared
 from quorate.server.ranges.replica import RangeReplica
 from quorate.server.space import majority_short
-from quorate.store import ReplyError, cleanups, decisions, range_calls
+from quorate.store import ReplyError, cleanups, decisions
 
 
 class Gateway:
@@ -342,7 +343,7 @@ class Gateway:
             return
         groups = [report.voters for report in self._shared.directory.cover(keys) or ()]
         short = [voters for voters in groups if 2 * sum(map(space.is_short_at, voters)) >= len(voters)]
-        garbage = range_calls.rows.GARBAGE_ROWS[0]  # such a row only orders the removal of pages
+        garbage = GARBAGE_ROWS[0]  # such a row only orders the removal of pages
         written = {key: value for key, value in commit.writes.items() if value and not key.startswith(garbage)}
         if short and written:
             is_cleanup = is_cleanup or cleanups.is_declared(

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, cast
 
+from quorate.common import limits as store_limits
 from quorate.kernel import GroupId, Instant, Message, NodeId, Output, Record, milliseconds
 from quorate.protocols.ordering import Configuration
 from quorate.protocols.raft import MESSAGES, Append, HardState, Raft, RaftConfig, RaftMessage
@@ -18,7 +19,6 @@ from quorate.server.ranges.copies import Copies, Copy
 from quorate.server.ranges.directory import Directory
 from quorate.server.ranges.exchange import Exchange
 from quorate.server.ranges.retention import Retention
-from quorate.store import limits as store_limits
 
 _TRAILING_BYTES_MAX: Final = 4 << 20
 

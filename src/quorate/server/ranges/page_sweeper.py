@@ -1,4 +1,4 @@
-"""PageSweeper: removes the pages that no head uses, with ordinary transactions; see `store/range_pages/rows.py`.
+"""PageSweeper: removes the pages that no head uses, with ordinary transactions; see `datatypes/rows.py`.
 
 A Redis command that drops pages writes a garbage row, which the leader of that row finds within a second. A Python
 transaction overwrites a head without reading it, so each leader also checks the owners of its pages once a minute.
@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Final
 
 from quorate.client import Indexer
+from quorate.common.keys import GARBAGE_ROWS, PAGES
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
 from quorate.protocols.transactions import RESERVED, STRING, Commit, Get, Keys, Row, Scan, Span
@@ -26,7 +27,7 @@ CHECK_INTERVAL: Final = seconds(60)
 _STEP_ROW_COUNT: Final = 500
 _GARBAGE_COUNT: Final = 16
 _OWNER_COUNT: Final = 200
-_ID_AT: Final = len(rows.PAGES[0])
+_ID_AT: Final = len(PAGES[0])
 
 
 class PageSweeper:
@@ -49,10 +50,10 @@ class PageSweeper:
 
     def look(self) -> None:
         """Begin the work that is due."""
-        self._begin(rows.GARBAGE_ROWS, _GARBAGE_COUNT, self._collect_all)
+        self._begin(GARBAGE_ROWS, _GARBAGE_COUNT, self._collect_all)
         if self._shared.now() - self._checked_at > CHECK_INTERVAL:
             self._checked_at = self._shared.now()
-            self._begin(rows.PAGES, _OWNER_COUNT, self._check_owners)
+            self._begin(PAGES, _OWNER_COUNT, self._check_owners)
 
     def _begin(self, span: Span, count: int, handle: Callable[[list[bytes]], Awaitable[None]]) -> None:
         async def run() -> None:
@@ -83,14 +84,14 @@ class PageSweeper:
                     break
                 page = replica.machine.versions.page(Scan(start, end, state.time, 1))
                 start = page.resume[0]
-                if page.rows and span == rows.PAGES:
+                if page.rows and span == PAGES:
                     owner = page.rows[0][0][: rows.OWNER_BYTES]
                     start = prefix_end(owner) or end
                     yield owner
                 elif page.rows:
                     yield page.rows[0][0]
                 elif start < end:
-                    yield from [b""] * (_OWNER_COUNT if span == rows.PAGES else _GARBAGE_COUNT)
+                    yield from [b""] * (_OWNER_COUNT if span == PAGES else _GARBAGE_COUNT)
 
     async def _read(self, keys: list[bytes], at: int) -> dict[bytes, bytes | None]:
         async def read(part: list[bytes]) -> list[Row]:
@@ -112,7 +113,7 @@ class PageSweeper:
 
     async def _collect_all(self, garbage: list[bytes]) -> None:
         async def collect(row: bytes) -> None:
-            first = rows.PAGES[0] + row[_ID_AT:]
+            first = PAGES[0] + row[_ID_AT:]
             with contextlib.suppress(OperationError):  # the row stays for the next pass
                 await (self._remove_collection(first) if len(row) == rows.OWNER_BYTES else self._remove_top(first))
 
@@ -120,7 +121,7 @@ class PageSweeper:
 
     async def _remove_collection(self, owner: bytes) -> None:
         """Remove all rows of a collection unless it is in use, and then its garbage row."""
-        start, end, garbage = owner, prefix_end(owner) or rows.PAGES[1], _garbage_row(owner)
+        start, end, garbage = owner, prefix_end(owner) or PAGES[1], _garbage_row(owner)
         while start < end:
             at = self._gateway.clock.now()
             writes: dict[bytes, bytes | None] = {}
@@ -156,4 +157,4 @@ class PageSweeper:
 
 
 def _garbage_row(key: bytes) -> bytes:
-    return rows.GARBAGE_ROWS[0] + key[_ID_AT:]
+    return GARBAGE_ROWS[0] + key[_ID_AT:]

@@ -10,6 +10,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from quorate.common import subscriptions
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import DiskFull, OperationError, Refused, StorageError, TimedOut
 from quorate.protocols.ordering import PeerBusy, PeerLost, Read
@@ -35,7 +36,7 @@ from quorate.server.ranges.steward import Steward
 from quorate.server.ranges.transfers import Transfers
 from quorate.server.ranges.upkeep import Upkeep
 from quorate.storage import Base
-from quorate.store import Caller, Change, Reply, ReplyError, leaderless, needs_format, subscriptions
+from quorate.store import Caller, Change, Reply, ReplyError, leaderless, needs_format
 
 # Per look: sleeping ranges that are visited, and ranges that are woken because a link broke or returned.
 _VISIT_COUNT: Final = 16

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.common import subscriptions
 from quorate.env import Background
 from quorate.kernel.errors import QuorateError
 from quorate.protocols.transactions import COMMAND
@@ -42,7 +43,6 @@ from quorate.store import (
     leaderless,
     phantoms,
     prefix_end,
-    subscriptions,
 )
 from quorate.store import commands as store_commands
 

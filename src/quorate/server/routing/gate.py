@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorate.common import subscriptions
 from quorate.server.part import KeyspacePart, Lanes, PartContext
 from quorate.server.routing.agreement import RouteAgreement
 from quorate.server.routing.by_keyspace import Chooser
@@ -31,7 +32,6 @@ from quorate.store import (
     place_of,
     prefix_end,
     range_calls,
-    subscriptions,
 )
 
 Listener = Callable[[Change | None], None]

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 import msgspec
 
 from quorate.client import Database, Transaction
+from quorate.common.keys import prefix_end
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Corrupt, Refused, UsageError
 from quorate.services.objects.chunks import CHUNK_BYTES, Chunks, new_id
 from quorate.services.values import Span, check_integer, check_name, to_seconds
-from quorate.store import prefix_end
 
 OBJECT_NAME_BYTES_MAX: Final = 320
 _PAGE_COUNT_MAX: Final = 1_000

@@ -27,9 +27,9 @@ from collections.abc import Awaitable, Callable, Container
 from typing import Final, TypeAlias
 
 from quorate.client import Database, Transaction
+from quorate.common.keys import cleanup_marker
 from quorate.env import restarted
 from quorate.kernel.errors import Corrupt, Denied, DiskFull, QuorateError, Refused
-from quorate.store import cleanups
 
 log = logging.getLogger("quorate.objects")
 
@@ -104,7 +104,7 @@ class Chunks:
 
     def declare_cleanup(self, tx: Transaction) -> None:
         """Allow a transaction that leads to the removal of chunks even if the disks are short of space."""
-        tx.delete(cleanups.marker(self.prefix))
+        tx.delete(cleanup_marker(self.prefix))
 
     # Reading
 

@@ -19,11 +19,11 @@ from typing import Final
 import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction
+from quorate.common import queue_messages as messages
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 from quorate.payloads import UNKNOWN, encode
 from quorate.services.objects.chunks import CHUNK_BYTES, NEW, Chunks, UsedBy, new_id
 from quorate.services.running import OUTAGES, RETRY_S
-from quorate.store import queue_messages as messages
 
 LARGE_BYTES_MAX: Final = 64 << 20
 """Senders and receivers hold a payload in memory, as JSON and decoded."""

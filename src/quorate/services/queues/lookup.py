@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
 
 import msgspec
 
+from quorate.common import queue_messages as messages
 from quorate.kernel.errors import QuorateError, Refused, Stopped, UsageError
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_integer, check_type, decode
-from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
     from quorate.services.queues.queue import Queue

@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from quorate.client import COMBINED_COUNT_MAX, Combination, Database
-from quorate.store import queue_messages as messages
+from quorate.common import queue_messages as messages
 
 _JOB_COUNT_MAX: Final = messages.BATCH_COUNT_MAX // COMBINED_COUNT_MAX
 _BYTES_MAX: Final = messages.BATCH_BYTES_MAX // COMBINED_COUNT_MAX

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
 import msgspec
 
 from quorate.client import Database, SqlConnection, Transaction, add_command
+from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.objects.payloads import Payloads
@@ -17,7 +18,6 @@ from quorate.services.queues.puts import send_put
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
-from quorate.store import queue_messages as messages
 
 T = TypeVar("T")
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeV
 import msgspec
 
 from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, RemoteExecutor, Transaction, current_work
+from quorate.common import queue_messages as messages
 from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
@@ -27,7 +28,6 @@ from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transactio
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, decode
-from quorate.store import queue_messages as messages
 
 if TYPE_CHECKING:
     from quorate.services.queues.queue import Queue

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.client import Database
+from quorate.common import queue_messages
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_integer, to_seconds
 from quorate.services.workflows.definitions import AnyWorkflow
@@ -20,7 +21,6 @@ from quorate.services.workflows.index import LIVE, STATUSES, count_runs, positio
 from quorate.services.workflows.records import Records
 from quorate.services.workflows.repair import CANNOT_WRITE, Sweep, correct
 from quorate.services.workflows.runs import name_of
-from quorate.store import queue_messages
 
 Moment: TypeAlias = datetime | Span
 """A datetime with a time zone, or a time span before now, such as "2h"."""

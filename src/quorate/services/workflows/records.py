@@ -20,13 +20,13 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 
 from quorate.client import Database, Transaction
+from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.history import HAS_REFERENCE, VALUE_BYTES_MAX, Address, Error, Event, RunInfo
 from quorate.services.workflows.index import Index
-from quorate.store import queue_messages as messages
 
 log = logging.getLogger("quorate.workflows")
 

@@ -12,11 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client import Transaction
+from quorate.common.keys import prefix_end
 from quorate.kernel.errors import Denied, DiskFull
 from quorate.services.workflows.history import RunInfo, Status
 from quorate.services.workflows.index import LIVE, expired_slots, run_id_at
 from quorate.services.workflows.records import Records, to_events, to_info
-from quorate.store import prefix_end
 
 SWEEP_KEY_COUNT: Final = 256
 CANNOT_WRITE: Final = (Denied, DiskFull)

@@ -10,6 +10,7 @@ from typing import Final
 from quorate.client import WrongSettings, current_work, fork_count
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
+from quorate.services.sql_activity import explained_sql_refusal
 from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S, StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
@@ -19,7 +20,7 @@ from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.turn import Busy
-from quorate.sqlcore import TAG_BYTES, Head, explained_sql_refusal, messages, without_literals
+from quorate.sqlcore import TAG_BYTES, Head, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.

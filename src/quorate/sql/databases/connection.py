@@ -9,10 +9,7 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.api import (
-    App,
-    parse_isolation,
-)
+from quorate.api import parse_isolation
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql import dbapi
 from quorate.sql.concurrent.driver import Driver
@@ -28,6 +25,7 @@ from quorate.sql.databases.vfs import open_engine
 from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, statements_in, words_of
+from quorate.workers.app import App
 
 # For statements that SQLite has marked as not read-only.
 _SCHEMA_VERBS: Final = ("create", "drop", "alter", "analyze", "reindex")

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, TypeVar
 
 from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction, WrongSettings
+from quorate.common.keys import prefix_end
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
-from quorate.store import prefix_end
 
 T = TypeVar("T")
 Step: TypeAlias = Callable[[Transaction], Awaitable[None]]

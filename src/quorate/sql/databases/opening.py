@@ -7,7 +7,6 @@ from typing import Any, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate import client
 from quorate.api import (
-    App,
     BorrowedLoop,
     SyncDatabase,
     SyncRangeKeyspace,
@@ -32,6 +31,7 @@ from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
 from quorate.sql.databases.joined_sources import check_cluster, joined_attempt
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store, cache_of, list_names, store_of
+from quorate.workers.app import App
 
 T = TypeVar("T")
 P = ParamSpec("P")

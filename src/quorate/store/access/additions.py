@@ -4,14 +4,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from quorate.common.commands import Command, transaction_parts
+from quorate.common.options import unwrap
+from quorate.common.reply import ReplyError
 from quorate.kernel import Malformed
 from quorate.protocols import transactions as ranges
 from quorate.store import cleanups
 from quorate.store.access.needs import LEVELS, Area, keyspace_of
-from quorate.store.command import Command, find, keys_of
-from quorate.store.commands.transactions import transaction_parts
-from quorate.store.leaderless.options import unwrap
-from quorate.store.reply import ReplyError
+from quorate.store.command import find, keys_of
 from quorate.store.state.eviction_settings import KEY_BYTES
 
 

@@ -10,11 +10,12 @@ from typing import Final
 
 from sortedcontainers import SortedDict
 
+from quorate.common.keys import prefix_end
+from quorate.datatypes.values import decode_entry
 from quorate.store.state.eviction_ledger import counted_bytes
 from quorate.store.state.machine import KeyValueStore
-from quorate.store.state.ordered_keys import DELETED, prefix_end, walk
+from quorate.store.state.ordered_keys import DELETED, walk
 from quorate.store.state.space import Space
-from quorate.store.state.values import decode_entry
 
 _SPAN_COST_MAX: Final = 128
 _BYTES_PER_COST: Final = 8 << 10

@@ -10,18 +10,17 @@ from hashlib import sha1
 from itertools import islice, pairwise
 from typing import Final, NamedTuple, assert_never
 
+from quorate.common.commands import Command, transaction_body, transaction_parts
+from quorate.common.keys import GRANTED_PREFIX, prefix_end
+from quorate.common.options import unwrap
+from quorate.common.reply import CommandError, ReplyError, printable
+from quorate.datatypes.rows import key_for_pages
 from quorate.kernel import Malformed
 from quorate.protocols import transactions as ranges
 from quorate.store.access.classes import name_of
 from quorate.store.access.user import User
-from quorate.store.command import Command, CommandSpec, find, keys_of
-from quorate.store.commands.tenures import GRANTED_PREFIX
-from quorate.store.commands.transactions import transaction_body, transaction_parts
+from quorate.store.command import CommandSpec, find, keys_of
 from quorate.store.glob import fixed_prefix
-from quorate.store.leaderless.options import unwrap
-from quorate.store.range_pages.rows import key_for_pages
-from quorate.store.reply import CommandError, ReplyError, printable
-from quorate.store.state.ordered_keys import prefix_end
 
 WRAPPERS: Final = ("quorate.once", "quorate.read", "quorate.do", "quorate.ask")
 """They need only the permissions of the command at their end."""

@@ -5,15 +5,15 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.bodies import BodyCodec
+from quorate.common.commands import transaction_body
+from quorate.common.limits import OLD_ARGUMENT_BYTES_MAX
+from quorate.common.options import unwrap
+from quorate.common.reply import CommandError, ReplyError
 from quorate.kernel import Malformed
 from quorate.kernel.errors import Refused
 from quorate.store.access.needs import LEVELS, WRAPPERS, Area, Guard
 from quorate.store.access.user import User
-from quorate.store.bodies import BodyCodec
-from quorate.store.commands.transactions import transaction_body
-from quorate.store.leaderless.options import unwrap
-from quorate.store.limits import OLD_ARGUMENT_BYTES_MAX
-from quorate.store.reply import CommandError, ReplyError
 
 SCRIPTS: Final = ("eval", "evalsha", "eval_ro", "evalsha_ro")
 

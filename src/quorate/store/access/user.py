@@ -5,12 +5,12 @@ from collections.abc import Iterable
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from quorate.common.keys import prefix_end
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import Refused
 from quorate.store.access.classes import CLASS_NAMES, classes_of
 from quorate.store.command import COMMANDS
 from quorate.store.glob import PATTERN_BYTES_MAX, Glob
-from quorate.store.state.ordered_keys import prefix_end
 
 NO_PASSWORD: Final = "nopass"
 RULE_COUNT_MAX: Final = 256

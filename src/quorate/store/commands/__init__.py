@@ -3,12 +3,13 @@
 from importlib import import_module
 from pkgutil import iter_modules
 
+from quorate.common.commands import transaction_body
+from quorate.common.numbers import integer
+from quorate.common.reply import BigNumber, VerbatimText
 from quorate.store.command import Where
 from quorate.store.commands.flush import spares_services, sparing_services
-from quorate.store.commands.numbers import integer
 from quorate.store.commands.tenures import tenure_state
-from quorate.store.commands.transactions import stored_keys, transaction_body
-from quorate.store.reply import BigNumber, VerbatimText
+from quorate.store.commands.transactions import stored_keys
 
 __all__ = [
     "BigNumber",

@@ -5,13 +5,13 @@ from itertools import zip_longest
 from typing import Any, Final, Protocol, TypeVar, cast
 from zlib import crc32
 
-from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
+from quorate.common.limits import BYTES_PER_ELEMENT, LONG_VALUES_FORMAT, LOOKED_UP, OLD_VALUE_BYTES_MAX, ORDERED, Limits
+from quorate.common.numbers import INT_MAX, integer, syntax_error
+from quorate.common.reply import CommandError
+from quorate.datatypes.pages.names import CURSORS, Names
+from quorate.datatypes.values import Hash, List, Set, SortedSet, value_bytes
 from quorate.store.glob import PATTERN_BYTES_MAX, Glob, check_cost
-from quorate.store.limits import BYTES_PER_ELEMENT, LONG_VALUES_FORMAT, LOOKED_UP, OLD_VALUE_BYTES_MAX, ORDERED, Limits
-from quorate.store.pages.names import CURSORS, Names
-from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
-from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

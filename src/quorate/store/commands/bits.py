@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from functools import reduce
 from typing import NamedTuple
 
+from quorate.common.limits import BYTES_PER_ELEMENT
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, check_key, check_size
-from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.limits import BYTES_PER_ELEMENT
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 command = family("bitmap", Where.ORDERED)

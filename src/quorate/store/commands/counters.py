@@ -1,10 +1,10 @@
 """INCR, DECR and their variants: strings that contain numbers."""
 
+from quorate.common.numbers import INT_MAX, INT_MIN, integer
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
 from quorate.store.commands.long_double import add, extended, printed
-from quorate.store.commands.numbers import INT_MAX, INT_MIN, integer
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 command = family("string", Where.ORDERED)

@@ -3,16 +3,16 @@
 from io import BytesIO
 from typing import Any, Final
 
+from quorate.common.limits import ARGUMENT_BYTES_MAX, BYTES_PER_ELEMENT, ORDERED
+from quorate.common.numbers import INT_MAX, integer, syntax_error
+from quorate.common.reply import OK, CommandError, Reply
 from quorate.store import rdb
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import INT_MAX, integer, syntax_error
 from quorate.store.commands.pieces import build, cost_of, element_count, elements_of, kind_of, put_built
-from quorate.store.limits import ARGUMENT_BYTES_MAX, BYTES_PER_ELEMENT, ORDERED
 from quorate.store.rdb.source import Source
 from quorate.store.rdb.value_reader import VALKEY_VERSION_MIN, read_value
 from quorate.store.rdb.writer import VERSION
-from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.space import Space
 
 command = family("keyspace", Where.ORDERED)

@@ -5,14 +5,14 @@ The actual storage is independent of it. Some clients and test suites need the r
 
 from typing import Final
 
-from quorate.store.commands.numbers import INT_MAX, INT_MIN, is_integer
-from quorate.store.pages.head import Head
-from quorate.store.pages.lists import PagedList
-from quorate.store.pages.names import PagedHash, PagedSet
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.pages.streams import PagedStream
-from quorate.store.state.streams import Stream
-from quorate.store.state.values import KINDS, Hash, List, Set, SortedSet, Value
+from quorate.common.numbers import INT_MAX, INT_MIN, is_integer
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.lists import PagedList
+from quorate.datatypes.pages.names import PagedHash, PagedSet
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.pages.streams import PagedStream
+from quorate.datatypes.streams import Stream
+from quorate.datatypes.values import KINDS, Hash, List, Set, SortedSet, Value
 
 _EMBEDDED_BYTES_MAX: Final = 44
 _PACKED_COUNT_MAX: Final = 128

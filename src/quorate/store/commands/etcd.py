@@ -4,8 +4,8 @@ from functools import cache
 from importlib import import_module
 from typing import Final
 
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Handler, command
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 ETCD_STATE: Final = b"etcd:state"

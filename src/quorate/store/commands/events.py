@@ -14,14 +14,15 @@ from itertools import islice
 from typing import Final
 from zlib import crc32
 
+from quorate.common.keys import prefix_end
+from quorate.common.numbers import integer
+from quorate.common.reply import CommandError, Reply
+from quorate.datatypes.streams import Stream, encode_fields
 from quorate.store.command import family
 from quorate.store.commands.arguments import ONE, check_key, check_size
-from quorate.store.commands.numbers import integer
 from quorate.store.commands.stream_arguments import SEARCHED, rows
-from quorate.store.reply import CommandError, Reply
-from quorate.store.state.ordered_keys import keys_in_order, prefix_end
+from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import Space
-from quorate.store.state.streams import Stream, encode_fields
 
 command = family("service")
 

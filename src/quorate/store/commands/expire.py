@@ -1,9 +1,9 @@
 """EXPIRE, TTL, PERSIST and their variants."""
 
+from quorate.common.numbers import INT_MAX, INT_MIN, integer
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import INT_MAX, INT_MIN, integer
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 command = family("keyspace", Where.ORDERED)

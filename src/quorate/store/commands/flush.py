@@ -11,12 +11,14 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from quorate.common.backend import Change
+from quorate.common.keys import prefix_end
+from quorate.common.limits import ORDERED
+from quorate.common.numbers import syntax_error
+from quorate.common.reply import OK, Reply, printable
 from quorate.store.command import Where, family
-from quorate.store.commands.numbers import syntax_error
-from quorate.store.limits import ORDERED
-from quorate.store.reply import OK, Reply, printable
-from quorate.store.state.ordered_keys import keys_in_order, live_keys, prefix_end
-from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Change, Flushed, Space
+from quorate.store.state.ordered_keys import keys_in_order, live_keys
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space
 
 command = family("keyspace")
 

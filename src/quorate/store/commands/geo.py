@@ -6,6 +6,10 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from quorate.common.limits import LOOKED_UP, ORDERED
+from quorate.common.numbers import integer, real, syntax_error
+from quorate.common.reply import NIL_ARRAY, CommandError, Coordinate, Reply
+from quorate.datatypes.values import SortedSet
 from quorate.store.command import COMMANDS, Where, family
 from quorate.store.commands.arguments import ONE, TWO, store_collection
 from quorate.store.commands.geo_grid import (
@@ -19,11 +23,7 @@ from quorate.store.commands.geo_grid import (
     score_of,
 )
 from quorate.store.commands.geo_sphere import distance_m
-from quorate.store.commands.numbers import integer, real, syntax_error
-from quorate.store.limits import LOOKED_UP, ORDERED
-from quorate.store.reply import NIL_ARRAY, CommandError, Coordinate, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import SortedSet
 
 command = family("geo", Where.ORDERED)
 

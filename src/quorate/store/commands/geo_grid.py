@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from math import floor, isfinite, pi
 from typing import Final, NamedTuple
 
+from quorate.common.limits import ORDERED
+from quorate.datatypes.values import SortedSet
 from quorate.store.commands.geo_sphere import EARTH_RADIUS_M, RADIANS_PER_DEGREE, asin, cos, distance_m, meridian_m, sin
-from quorate.store.limits import ORDERED
-from quorate.store.state.values import SortedSet
 
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878

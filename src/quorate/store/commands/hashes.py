@@ -3,6 +3,11 @@
 from collections.abc import Callable
 from typing import cast
 
+from quorate.common.limits import LOOKED_UP
+from quorate.common.numbers import INT_MAX, INT_MIN, arity_error, integer
+from quorate.common.reply import OK, CommandError, Pairs, Reply
+from quorate.datatypes.pages.names import PagedHash
+from quorate.datatypes.values import Hash
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ONE,
@@ -14,12 +19,7 @@ from quorate.store.commands.arguments import (
     scan_collection,
 )
 from quorate.store.commands.long_double import add, extended, printed
-from quorate.store.commands.numbers import INT_MAX, INT_MIN, arity_error, integer
-from quorate.store.limits import LOOKED_UP
-from quorate.store.pages.names import PagedHash
-from quorate.store.reply import OK, CommandError, Pairs, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import Hash
 
 command = family("hash", Where.ORDERED)
 

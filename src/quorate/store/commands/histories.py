@@ -1,10 +1,11 @@
 """The record of a workflow's step as one command. A transaction that does the same costs twice as much."""
 
-from quorate.store.command import Command, family
-from quorate.store.commands.numbers import integer
+from quorate.common.commands import Command
+from quorate.common.numbers import integer
+from quorate.common.reply import CommandError, Reply, ReplyError
+from quorate.store.command import family
 from quorate.store.commands.tenures import fenced, is_held
 from quorate.store.commands.transactions import version_of
-from quorate.store.reply import CommandError, Reply, ReplyError
 from quorate.store.state.space import Space
 
 

@@ -7,13 +7,13 @@ function. A union of both kinds would count common elements twice, so an upgrade
 from functools import reduce
 from typing import Final
 
+from quorate.common.numbers import INT_MAX
+from quorate.common.reply import OK, CommandError, Reply
 from quorate.kernel import Undecodable
 from quorate.sketches import HyperLogLog
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE
-from quorate.store.commands.numbers import INT_MAX
 from quorate.store.rdb import BadFormat, hyperloglog
-from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.machine import UPGRADED
 from quorate.store.state.space import Space
 

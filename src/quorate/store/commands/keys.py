@@ -3,19 +3,20 @@
 from collections.abc import Sequence
 from itertools import islice
 
+from quorate.common.keys import prefix_end
+from quorate.common.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import CELL_BYTES
+from quorate.datatypes.streams import Stream
+from quorate.datatypes.values import KINDS, copy_value, decode_entry, encode_entry, value_bytes
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE, PATTERN_BYTE, TWO, check_key, glob_of
 from quorate.store.commands.encodings import encoding_of
-from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import CELL_BYTES
-from quorate.store.reply import OK, CommandError, Reply, ReplyError, SimpleString, printable, wrong_arity
 from quorate.store.state.eviction_ledger import counted_bytes
-from quorate.store.state.ordered_keys import keys_in_order, prefix_end, random_key
+from quorate.store.state.ordered_keys import keys_in_order, random_key
 from quorate.store.state.space import Space
-from quorate.store.state.streams import Stream
-from quorate.store.state.values import KINDS, copy_value, decode_entry, encode_entry, value_bytes
 
 command = family("keyspace", Where.ORDERED)
 

@@ -5,9 +5,9 @@ A node with keyspaces handles these commands before they reach the state machine
 
 from typing import Final
 
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Where, command
 from quorate.store.commands.arguments import ONE
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 _NO_SIBLINGS: Final = "only keys in leaderless keyspaces have siblings; this key is in a Raft keyspace"

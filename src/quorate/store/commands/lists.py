@@ -2,6 +2,10 @@
 
 from itertools import islice
 
+from quorate.common.limits import SKIPPED_PER_ELEMENT
+from quorate.common.numbers import arity_error, integer, syntax_error
+from quorate.common.reply import NIL_ARRAY, OK, CommandError, Reply
+from quorate.datatypes.values import List
 from quorate.store.command import Where, family
 from quorate.store.commands import paged_lists
 from quorate.store.commands.arguments import (
@@ -15,11 +19,7 @@ from quorate.store.commands.arguments import (
     pop_count,
     pop_options,
 )
-from quorate.store.commands.numbers import arity_error, integer, syntax_error
-from quorate.store.limits import SKIPPED_PER_ELEMENT
-from quorate.store.reply import NIL_ARRAY, OK, CommandError, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import List
 
 command = family("list", Where.ORDERED)
 

@@ -8,7 +8,7 @@ from decimal import Decimal
 from fractions import Fraction
 from typing import Final
 
-from quorate.store.reply import CommandError
+from quorate.common.reply import CommandError
 
 _MANTISSA_BITS: Final = 64
 _NUMBER: Final = re.compile(rb"[+-]?(\d++\.?\d*+|\.\d+)([eE][+-]?\d{1,4})?\Z")

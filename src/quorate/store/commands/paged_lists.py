@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from itertools import groupby, islice
 
-from quorate.store.pages.lists import PagedList
-from quorate.store.pages.tree import Tree
+from quorate.datatypes.pages.lists import PagedList
+from quorate.datatypes.pages.tree import Tree
 from quorate.store.state.space import Space
 
 

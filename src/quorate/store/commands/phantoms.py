@@ -5,22 +5,16 @@ keys that were added (phantoms). A keyspace in ranges runs it on the first such 
 the span in the commit.
 """
 
-from collections.abc import Iterable, Sequence
-from typing import Final
+from collections.abc import Iterable
 
-from quorate.store.command import Command, Where, command
-from quorate.store.limits import ORDERED
-from quorate.store.reply import OK, CommandError, Reply, ReplyError
+from quorate.common.commands import ONLY, PHANTOM_FOUND, phantom_check
+from quorate.common.limits import ORDERED
+from quorate.common.reply import OK, CommandError, Reply, ReplyError
+from quorate.store.command import Where, command
 from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import Space
 
-COMMAND: Final = b"QUORATE.ONLY"
-FOUND: Final = "a key was added to the span of a scan"
-
-
-def check(start: bytes, end: bytes, keys: Sequence[bytes]) -> Command:
-    """Return the command that fails if a span has other keys than these. An empty end means no upper bound."""
-    return Command(0, [COMMAND, start, end, *keys])
+COMMAND, FOUND, check = ONLY, PHANTOM_FOUND, phantom_check
 
 
 @command(

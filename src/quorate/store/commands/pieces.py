@@ -10,22 +10,22 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from quorate.common.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import CommandError, Reply
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.names import PagedHash, PagedSet
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.pages.streams import PagedGroup, PagedStream
+from quorate.datatypes.pages.unranked import UnrankedSet
+from quorate.datatypes.streams import ID_MIN, Delivery, EntryId, Group, Stream, decode_fields, encode_fields
+from quorate.datatypes.values import KINDS, Hash, List, Set, SortedSet, Value, copy_value, value_bytes
 from quorate.store import rdb
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, bytes_of, check_elements, check_growth, check_key, check_size
-from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import SEARCHED, check_room
-from quorate.store.limits import BYTES_PER_ELEMENT, LOOKED_UP, ORDERED
-from quorate.store.pages.head import Head
-from quorate.store.pages.names import PagedHash, PagedSet
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.pages.streams import PagedGroup, PagedStream
-from quorate.store.pages.unranked import UnrankedSet
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, decode_fields, encode_fields
 from quorate.store.state.undo import Undo
-from quorate.store.state.values import KINDS, Hash, List, Set, SortedSet, Value, copy_value, value_bytes
 
 command = family("keyspace", Where.ORDERED)
 

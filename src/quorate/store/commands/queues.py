@@ -7,17 +7,11 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.bodies import BodyCodec
-from quorate.store.command import family
-from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.limits import LOOKED_UP
-from quorate.store.queues.bundles import may_bundle
-from quorate.store.queues.dispatch import Dispatch
-from quorate.store.queues.index import COUNTED_PAGE_COUNT_MAX
-from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
-from quorate.store.queues.listing import check_log_time, count_jobs, list_jobs, look_up
-from quorate.store.queues.messages import (
+from quorate.common.bodies import BodyCodec
+from quorate.common.keys import prefix_end
+from quorate.common.limits import LOOKED_UP
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.queue_messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
     GROUP_BYTES_MAX,
@@ -29,8 +23,15 @@ from quorate.store.queues.messages import (
     name_of,
     parts_prefix,
 )
-from quorate.store.reply import OK, CommandError, Reply, printable
-from quorate.store.state.ordered_keys import keys_in_order, prefix_end
+from quorate.common.reply import OK, CommandError, Reply, printable
+from quorate.store.command import family
+from quorate.store.commands.arguments import ONE
+from quorate.store.queues.bundles import may_bundle
+from quorate.store.queues.dispatch import Dispatch
+from quorate.store.queues.index import COUNTED_PAGE_COUNT_MAX
+from quorate.store.queues.jobs import DELETING, JOB_COST, Jobs, check_queue, unpack
+from quorate.store.queues.listing import check_log_time, count_jobs, list_jobs, look_up
+from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import Space
 
 command = family("service")

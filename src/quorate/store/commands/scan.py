@@ -4,14 +4,15 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from quorate.common.keys import prefix_end
+from quorate.common.limits import LOOKED_UP
+from quorate.common.reply import Reply
+from quorate.datatypes.values import KINDS
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import SCAN_COUNT_MAX, ScanOptions
-from quorate.store.limits import LOOKED_UP
-from quorate.store.reply import Reply
-from quorate.store.state.ordered_keys import DELETED, is_expired, keys_in_order, prefix_end, walk
+from quorate.store.state.ordered_keys import DELETED, is_expired, keys_in_order, walk
 from quorate.store.state.scan_cursors import PAGE_COUNT_MAX, Plan, cursor_of, separator
 from quorate.store.state.space import Space
-from quorate.store.state.values import KINDS
 
 command = family("keyspace", Where.ORDERED)
 

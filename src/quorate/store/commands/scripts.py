@@ -2,18 +2,18 @@
 
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
+from quorate.common.numbers import integer
+from quorate.common.reply import OK, CommandError, Reply, printable
+from quorate.datatypes.values import List
 from quorate.store.command import Where, family
-from quorate.store.commands.numbers import integer
-from quorate.store.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.store.lua.calls import Calls
 from quorate.store.lua.exact import engine as exact
 from quorate.store.lua.host import Host, sha1_hex
 from quorate.store.lua.interpreter import Interpreter
 from quorate.store.lua.translated.engine import Engine
-from quorate.store.reply import OK, CommandError, Reply, printable
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
-from quorate.store.state.values import List
 
 if TYPE_CHECKING:
     from quorate.store.access import Guard

@@ -4,6 +4,11 @@ from collections.abc import Callable, Iterator
 from itertools import chain, filterfalse, islice
 from typing import cast
 
+from quorate.common.limits import LOOKED_UP, ORDERED
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import CommandError, Reply, ReplySet
+from quorate.datatypes.pages.names import PagedSet
+from quorate.datatypes.values import Set
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ALL,
@@ -21,12 +26,7 @@ from quorate.store.commands.arguments import (
     scan_collection,
     store_collection,
 )
-from quorate.store.commands.numbers import integer, syntax_error
-from quorate.store.limits import LOOKED_UP, ORDERED
-from quorate.store.pages.names import PagedSet
-from quorate.store.reply import CommandError, Reply, ReplySet
 from quorate.store.state.space import Space
-from quorate.store.state.values import Set
 
 command = family("set", Where.ORDERED)
 

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorate.common.limits import BYTES_PER_ELEMENT, ORDERED
+from quorate.common.numbers import integer, real, syntax_error
+from quorate.common.reply import CommandError, Reply
+from quorate.datatypes.pages.lists import PagedList
+from quorate.datatypes.pages.names import PagedHash, PagedSet
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.values import Hash, List, Set, SortedSet, value_bytes
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, store_collection
-from quorate.store.commands.numbers import integer, real, syntax_error
-from quorate.store.limits import BYTES_PER_ELEMENT, ORDERED
-from quorate.store.pages.lists import PagedList
-from quorate.store.pages.names import PagedHash, PagedSet
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
-from quorate.store.state.values import Hash, List, Set, SortedSet, value_bytes
 
 command = family("list set sortedset dangerous", Where.ORDERED)
 

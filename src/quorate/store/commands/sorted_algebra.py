@@ -5,15 +5,15 @@ from dataclasses import dataclass
 from math import isnan
 from typing import Final
 
+from quorate.common.limits import LOOKED_UP
+from quorate.common.numbers import integer, real, syntax_error
+from quorate.common.reply import CommandError, Pairs, Reply
+from quorate.datatypes.pages.names import PagedSet
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.values import Set, SortedSet
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, limit_of, store_collection
-from quorate.store.commands.numbers import integer, real, syntax_error
-from quorate.store.limits import LOOKED_UP
-from quorate.store.pages.names import PagedSet
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space, WrongTypeError
-from quorate.store.state.values import Set, SortedSet
 
 command = family("sortedset", Where.ORDERED)
 

@@ -5,14 +5,14 @@ from dataclasses import dataclass
 from math import inf, isnan, nan, nextafter
 from typing import Final, Literal
 
+from quorate.common.limits import LOOKED_UP
+from quorate.common.numbers import hexadecimal, integer, syntax_error
+from quorate.common.reply import CommandError, Pairs, Reply
+from quorate.datatypes.values import SortedSet, value_bytes
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, TWO, clamp, store_collection
 from quorate.store.commands.encodings import encoding_of
-from quorate.store.commands.numbers import hexadecimal, integer, syntax_error
-from quorate.store.limits import LOOKED_UP
-from quorate.store.reply import CommandError, Pairs, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import SortedSet, value_bytes
 
 command = family("sortedset", Where.ORDERED)
 

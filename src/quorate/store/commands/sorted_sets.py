@@ -4,6 +4,11 @@ from itertools import islice
 from math import isnan
 from typing import cast
 
+from quorate.common.limits import ARGUMENT, LOOKED_UP, WIDE_ARG_COUNT
+from quorate.common.numbers import real, syntax_error
+from quorate.common.reply import NIL_ARRAY, CommandError, Pairs, Reply, format_double
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.values import SortedSet
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import (
     ONE,
@@ -17,12 +22,7 @@ from quorate.store.commands.arguments import (
     remove_paged,
     scan_collection,
 )
-from quorate.store.commands.numbers import real, syntax_error
-from quorate.store.limits import ARGUMENT, LOOKED_UP, WIDE_ARG_COUNT
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.reply import NIL_ARRAY, CommandError, Pairs, Reply, format_double
 from quorate.store.state.space import Space
-from quorate.store.state.values import SortedSet
 
 command = family("sortedset", Where.ORDERED)
 

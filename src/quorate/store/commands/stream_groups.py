@@ -3,12 +3,16 @@
 from itertools import islice
 from typing import Final, cast
 
+from quorate.common.limits import LOOKED_UP
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply, printable
+from quorate.common.stream_reads import StreamRead, read_keys
+from quorate.datatypes.pages.streams import PagedGroup, PagedStream
+from quorate.datatypes.streams import ID_MIN, Delivery, EntryId, Group, Stream, after
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import (
     SEARCHED,
-    StreamRead,
     check_room,
     container,
     existing,
@@ -19,16 +23,11 @@ from quorate.store.commands.stream_arguments import (
     parse_bound,
     parse_id,
     parse_range,
-    read_keys,
     rows,
     show,
     subcommand_error,
 )
-from quorate.store.limits import LOOKED_UP
-from quorate.store.pages.streams import PagedGroup, PagedStream
-from quorate.store.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply, printable
 from quorate.store.state.space import Space
-from quorate.store.state.streams import ID_MIN, Delivery, EntryId, Group, Stream, after
 
 command = family("stream", Where.ORDERED)
 

@@ -2,9 +2,12 @@
 
 from itertools import islice
 
+from quorate.common.limits import LOOKED_UP, ORDERED
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import NIL_ARRAY, Reply
+from quorate.datatypes.streams import Consumer, Group, Stream
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.stream_arguments import (
     SEARCHED,
     container,
@@ -17,10 +20,7 @@ from quorate.store.commands.stream_arguments import (
     show,
     subcommand_error,
 )
-from quorate.store.limits import LOOKED_UP, ORDERED
-from quorate.store.reply import NIL_ARRAY, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.streams import Consumer, Group, Stream
 
 command = family("stream", Where.ORDERED)
 

@@ -2,22 +2,14 @@
 
 from itertools import islice, zip_longest
 
+from quorate.common.numbers import arity_error, integer, syntax_error
+from quorate.common.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply
+from quorate.common.stream_reads import StreamRead, read_keys
+from quorate.datatypes.streams import ID_MAX, ID_MIN, PART_MAX, EntryId, Stream, after, encode_fields
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, check_key, check_size, is_lifted
-from quorate.store.commands.numbers import arity_error, integer, syntax_error
-from quorate.store.commands.stream_arguments import (
-    SEARCHED,
-    StreamRead,
-    existing,
-    parse_id,
-    parse_range,
-    read_keys,
-    rows,
-    show,
-)
-from quorate.store.reply import NIL_ARRAY, OK, CommandError, KeyedRows, Reply
+from quorate.store.commands.stream_arguments import SEARCHED, existing, parse_id, parse_range, rows, show
 from quorate.store.state.space import Space
-from quorate.store.state.streams import ID_MAX, ID_MIN, PART_MAX, EntryId, Stream, after, encode_fields
 
 command = family("stream", Where.ORDERED)
 

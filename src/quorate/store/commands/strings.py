@@ -2,11 +2,11 @@
 
 from typing import Final
 
+from quorate.common.limits import BYTES_PER_ELEMENT, LARGE_BYTES, OLD_VALUE_BYTES_MAX
+from quorate.common.numbers import arity_error, integer, syntax_error
+from quorate.common.reply import OK, CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE, PAIRS, check_key, check_size, due_ms
-from quorate.store.commands.numbers import arity_error, integer, syntax_error
-from quorate.store.limits import BYTES_PER_ELEMENT, LARGE_BYTES, OLD_VALUE_BYTES_MAX
-from quorate.store.reply import OK, CommandError, Reply
 from quorate.store.state.space import Space, WrongTypeError
 
 command = family("string", Where.ORDERED)

@@ -20,11 +20,13 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.command import Command, family, find
+from quorate.common.commands import Command
+from quorate.common.keys import GRANTED_PREFIX, prefix_end
+from quorate.common.numbers import arity_error, integer, syntax_error
+from quorate.common.reply import OK, CommandError, Reply, printable
+from quorate.store.command import family, find
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import arity_error, integer, syntax_error
-from quorate.store.reply import OK, CommandError, Reply, printable
-from quorate.store.state.ordered_keys import keys_in_order, prefix_end
+from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import Space
 
 command = partial(family("service"), names_tenure=1)
@@ -41,8 +43,6 @@ _REPORTED_COUNT_MAX: Final = 100
 # Only cheap commands that cannot end another tenure.
 _CLEANUP_COMMANDS: Final = (b"DEL", b"HDEL", b"SREM", b"ZREM", b"QUORATE.QLEAVE")
 
-GRANTED_PREFIX: Final = b"quorate:tenure:"
-"""A watch of this prefix and the name of a holder reports when that holder has got a tenure for which it waited."""
 _PREFIX: Final = b"tenure:"
 LAST_EPOCH: Final = b"last-epoch"
 

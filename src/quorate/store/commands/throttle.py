@@ -6,10 +6,10 @@ Before format 3, log time stands still after a clock is set back, and all calls 
 
 from typing import Final
 
+from quorate.common.numbers import integer
+from quorate.common.reply import CommandError, Reply
 from quorate.store.command import family
 from quorate.store.commands.arguments import ONE
-from quorate.store.commands.numbers import integer
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
 
 command = family("service")

@@ -8,19 +8,23 @@ An absent key has version 0. For WATCH, which must also notice that a key was cr
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-import msgspec
-
+from quorate.common.commands import (
+    TRANSACTIONS,
+    Command,
+    TransactionBody,
+    Watch,
+    transaction_parts,
+)
+from quorate.common.limits import CAPACITY_CODES, ORDERED
+from quorate.common.numbers import integer, syntax_error
+from quorate.common.reply import NIL_ARRAY, OK, CommandError, Reply, ReplyError
 from quorate.kernel import Malformed
-from quorate.store.bodies import BodyCodec
-from quorate.store.command import Command, Where, command, find, keys_of, known_name
+from quorate.store.command import Where, command, find, keys_of, known_name
 from quorate.store.commands.arguments import ALL, ONE
-from quorate.store.commands.numbers import integer, syntax_error
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
-from quorate.store.limits import CAPACITY_CODES, ORDERED
-from quorate.store.reply import NIL_ARRAY, OK, CommandError, Reply, ReplyError
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
 
@@ -28,84 +32,8 @@ if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
 
 
-class Watch(msgspec.Struct, array_like=True, frozen=True, gc=False, forbid_unknown_fields=True):
-    """A key and its expected version."""
-
-    db: int
-    key: bytes
-    # 0 or less: the key does not exist; see the module docstring.
-    version: int
-
-    def is_unchanged(self, space: Space) -> bool:
-        """Return whether the key still has this version in its database."""
-        found = version_of(space, self.key)
-        if self.version >= 0 or found > 0:
-            return found == self.version
-        return not space.store.removals.has_since(self.key, -1 - self.version)
-
-
-class Hold(NamedTuple):
-    """The epoch with which the caller must still hold a tenure; see `tenures.py`."""
-
-    name: bytes
-    epoch: int
-
-
-class TransactionBody(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The content of QUORATE.EXEC; see `transaction`."""
-
-    watches: list[Watch]
-    commands: list[Command]
-    holds: list[Hold] = []
-    is_atomic: bool = False
-
-
 _REFUSED_COUNT_MAX: Final = 4
 _SKIPPED: Final = ReplyError("TOOLARGE", "not executed, because several earlier commands were too large")
-_TRANSACTIONS: Final = BodyCodec(TransactionBody)
-
-
-def transaction(
-    db: int,
-    watches: Sequence[tuple[int, bytes, int]],
-    commands: Sequence[Command],
-    holds: Sequence[Hold] = (),
-    *,
-    is_atomic: bool = False,
-) -> Command:
-    """Return a command that runs all given commands atomically if no watched key has changed.
-
-    Args:
-        db: database of the caller; each command has its own.
-        watches: (database, key, version); see `Watch`.
-        commands: run in order; their own request keys are ignored.
-        holds: tenures that the caller must still hold.
-        is_atomic: a command that fails undoes the others, and its error is the reply. Otherwise as in MULTI.
-
-    Returns:
-        A command whose reply is the list of replies, NIL_ARRAY if a watched key has changed, or the error FENCED.
-    """
-    body = TransactionBody([Watch(*watch) for watch in watches], list(commands), list(holds), is_atomic)
-    return Command(db, [b"QUORATE.EXEC", _TRANSACTIONS.encode(body)])
-
-
-def transaction_body(args: list[bytes]) -> TransactionBody | None:
-    """Return the content of a transaction; None if it cannot be decoded."""
-    try:
-        # Routing and permissions must see the commands of every body that a store of any format would run.
-        return _TRANSACTIONS.decode(args[1], store_format=1)
-    except (Malformed, IndexError):
-        return None
-
-
-def transaction_parts(command: Command) -> list[Command]:
-    """Return a read of each watched key and the commands of a transaction; empty if it cannot be decoded."""
-    body = transaction_body(command.args)
-    if body is None:
-        return []
-    watched = [Command(watch.db, [b"QUORATE.VERSIONS", watch.key]) for watch in body.watches]
-    held = [Command(command.db, [b"QUORATE.HOLDERS", hold.name]) for hold in body.holds]
-    return [*watched, *held, *(inner for inner in body.commands if inner.args)]
 
 
 def needs_space(command: Command) -> bool:
@@ -130,6 +58,14 @@ def stored_keys(command: Command) -> list[bytes]:
     return [key for spec, args in specs if spec is not None for key in keys_of(spec, args)[spec.names_tenure :]]
 
 
+def is_unchanged(watch: Watch, space: Space) -> bool:
+    """Return whether a watched key still has its version."""
+    found = version_of(space, watch.key)
+    if watch.version >= 0 or found > 0:
+        return found == watch.version
+    return not space.store.removals.has_since(watch.key, -1 - watch.version)
+
+
 def version_of(space: Space, key: bytes) -> int:
     """Return the version of a key, 0 if it does not exist."""
     entry = space.find(key)
@@ -139,7 +75,7 @@ def version_of(space: Space, key: bytes) -> int:
 @command("QUORATE.EXEC body: runs a transaction; see `transaction`", 2, "write denyoom", works_in=Where.ORDERED)
 def _exec(space: Space, args: list[bytes]) -> Reply:
     try:
-        body = _TRANSACTIONS.decode(args[1], space.store.format)
+        body = TRANSACTIONS.decode(args[1], space.store.format)
     except Malformed as cause:
         raise CommandError("ERR", "the transaction cannot be decoded") from cause
     return run_transaction(space, body)
@@ -167,7 +103,7 @@ def run_transaction(space: Space, body: TransactionBody) -> Reply:
             raise CommandError("ERR", "DB index is out of range")
         if store.moves.closed:
             store.moves.require_here(watch.db, watch.key)
-        if not watch.is_unchanged(store.spaces[watch.db]):
+        if not is_unchanged(watch, store.spaces[watch.db]):
             return NIL_ARRAY
     store.admit()
     store.spend(ORDERED * len(body.commands))

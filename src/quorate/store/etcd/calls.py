@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.msgpack import Decoder, encode
 
-from quorate.store.command import Command
+from quorate.common.commands import Command
 from quorate.store.etcd import auth, keys, leases
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.auth import ALL_RIGHTS, Credentials, Rights

@@ -15,9 +15,9 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from quorate.common.reply import CommandError
 from quorate.store.etcd.errors import AGAIN
 from quorate.store.etcd.history import ABOVE_ALL_KEYS, OBSERVERS, History, Span
-from quorate.store.reply import CommandError
 
 BLOCK_KEY_COUNT = 128
 WORK_KEY_COUNT = 8_000

@@ -3,7 +3,7 @@
 from enum import IntEnum
 from typing import Final
 
-from quorate.store.reply import CommandError
+from quorate.common.reply import CommandError
 
 AGAIN: Final = "AGAIN"
 """The code of a query that has done a part of its work, and must be repeated. Clients never see it."""

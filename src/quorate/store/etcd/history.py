@@ -18,10 +18,11 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
+from quorate.common.keys import prefix_end
 from quorate.store.commands.etcd import ETCD_STATE
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.errors import Code, EtcdError
-from quorate.store.state.ordered_keys import keys_in_order, prefix_end
+from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import Space
 
 KEY_BYTES_MAX: Final = 460

@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from quorate.common.reply import CommandError
 from quorate.store.etcd import leases
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.auth import Rights
 from quorate.store.etcd.counts import BLOCK_KEY_COUNT, Counts
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import KEY_BYTES_MAX, History, Span, span_of
-from quorate.store.reply import CommandError
 from quorate.store.state.undo import Undo
 
 EACH_COUNT_MAX: Final = 64

@@ -8,11 +8,11 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.limits import ORDERED
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.auth import Rights
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import History, Span
-from quorate.store.limits import ORDERED
 from quorate.store.state.space import LeaseName, Space
 
 # A lease ends in one step, and a new leader reads all leases in one step.

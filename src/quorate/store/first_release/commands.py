@@ -9,15 +9,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from quorate.common.numbers import INT_MIN, integer, is_integer, real
+from quorate.common.reply import CommandError, Reply
+from quorate.datatypes.values import Hash, List, Set, SortedSet
 from quorate.store.command import COMMANDS, Handler
 from quorate.store.commands import sort, sorted_ranges
 from quorate.store.commands.arguments import check_size, store_collection
 from quorate.store.commands.long_double import add, extended, printed
-from quorate.store.commands.numbers import INT_MIN, integer, is_integer, real
 from quorate.store.commands.transactions import version_of
-from quorate.store.reply import CommandError, Reply
 from quorate.store.state.space import Space
-from quorate.store.state.values import Hash, List, Set, SortedSet
 
 _NAMES: Final = b"""
     APPEND BITCOUNT BITOP BITPOS COPY DBSIZE DECR DECRBY DEL EXISTS EXPIRE EXPIREAT EXPIRETIME FLUSHALL FLUSHDB GET

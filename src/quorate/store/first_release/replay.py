@@ -13,13 +13,14 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.bodies import BodyCodec
+from quorate.common.commands import Command, Watch
+from quorate.common.reply import NIL_ARRAY, CommandError, Reply, unknown_command
 from quorate.kernel import LogIndex, Malformed, RequestKey
 from quorate.kernel.errors import Refused
-from quorate.store.bodies import BodyCodec
-from quorate.store.command import COMMANDS, Command
-from quorate.store.commands.transactions import Watch, version_of
+from quorate.store.command import COMMANDS
+from quorate.store.commands.transactions import version_of
 from quorate.store.first_release.commands import HANDLERS, AbandonedEntryError
-from quorate.store.reply import NIL_ARRAY, CommandError, Reply, unknown_command
 from quorate.store.state.checkpoint_format import decode_meta, encode_meta, unpack_reply
 from quorate.store.state.evicted_sessions import note_evicted
 from quorate.store.state.machine import RAISE_FORMAT, KeyValueStore

@@ -6,10 +6,10 @@ Replies that count changed elements are relative to a read at level ONE just bef
 from collections.abc import Iterator
 from typing import Final
 
+from quorate.common.reply import OK, CommandError, ReplySet, wrong_arity
 from quorate.protocols.leaderless import Add, Remove, RemoveFields, Seen, SetFields
 from quorate.store.commands.arguments import ScanOptions, bytes_of
 from quorate.store.leaderless.steps import Call, Outcome, Step, Work, check_kind, honoured, read_one
-from quorate.store.reply import OK, CommandError, ReplySet, wrong_arity
 
 ELEMENT_COUNT_MAX: Final = 10_000
 BYTES_MAX: Final = 2 << 20

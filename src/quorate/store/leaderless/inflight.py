@@ -11,16 +11,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from quorate.common.caller import Caller
+from quorate.common.options import Options
+from quorate.common.reply import CommandError, Reply, ReplyError
 from quorate.kernel.errors import OUTAGE_CODES, IndefiniteError, from_code
 from quorate.protocols.leaderless import Answered, Delete, Failed, Put, Request, Rule
-from quorate.store.caller import Caller
 from quorate.store.command import find
 from quorate.store.leaderless.listing import LISTINGS
-from quorate.store.leaderless.options import Options
 from quorate.store.leaderless.refusals import refusal
 from quorate.store.leaderless.session_tokens import Kept
 from quorate.store.leaderless.steps import ENTRIES, Call, Entry, Outcome, Steps, Work, first_failure
-from quorate.store.reply import CommandError, Reply, ReplyError
 
 _ATTEMPT_COUNT_MAX: Final = 4
 # Maximum total size of the cells of one batch. A set of 10,000 members fills a batch and takes about 20 ms.

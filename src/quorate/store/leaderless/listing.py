@@ -10,9 +10,9 @@ from typing import Final, TypeAlias
 import msgspec
 from xxhash import xxh32_intdigest
 
+from quorate.common.reply import CommandError, Reply
 from quorate.protocols.leaderless import Rule
 from quorate.store.commands.arguments import ScanOptions
-from quorate.store.reply import CommandError, Reply
 
 LISTINGS: Final = (b"SCAN", b"KEYS", b"DBSIZE")
 KEYS_COUNT_MAX: Final = 100_000

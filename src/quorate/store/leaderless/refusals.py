@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.store.reply import ReplyError, printable
+from quorate.common.reply import ReplyError, printable
 
 _ORDER: Final = "it needs one order of all writes, which a leaderless keyspace does not have"
 _EXPIRY: Final = "keys of a leaderless keyspace do not expire"

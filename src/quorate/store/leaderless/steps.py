@@ -10,9 +10,9 @@ from typing import Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
+from quorate.common.reply import WRONG_TYPE, CommandError, Reply, ReplyError, printable
 from quorate.protocols.leaderless import AnyChange, Rule, Seen
 from quorate.store.command import COMMANDS, Where
-from quorate.store.reply import WRONG_TYPE, CommandError, Reply, ReplyError, printable
 
 T = TypeVar("T")
 

@@ -2,11 +2,11 @@
 
 from functools import partial
 
+from quorate.common.numbers import INT_MAX, INT_MIN, integer, syntax_error
+from quorate.common.reply import OK, CommandError, SimpleString, wrong_arity
 from quorate.protocols.leaderless import AnyChange, Count, Delete, Put
 from quorate.store.commands.arguments import ALL, PAIRS, clamp
-from quorate.store.commands.numbers import INT_MAX, INT_MIN, integer, syntax_error
 from quorate.store.leaderless.steps import Call, Outcome, Step, Work, check_kind, honoured, one_value, read_one
-from quorate.store.reply import OK, CommandError, SimpleString, wrong_arity
 
 _COUNT_AT_ONCE_MAX = 10_000
 """Maximum number of keys of one command."""

@@ -3,12 +3,10 @@
 from itertools import chain, count, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.store.command import COMMANDS, Command, keys_of
-from quorate.store.commands.flush import sparing_services
-from quorate.store.commands.numbers import INT_MAX, INT_MIN
-from quorate.store.limits import SHORTAGE_KEY
-from quorate.store.lua.libraries import text
-from quorate.store.reply import (
+from quorate.common.commands import Command
+from quorate.common.limits import SHORTAGE_KEY
+from quorate.common.numbers import INT_MAX, INT_MIN
+from quorate.common.reply import (
     OK,
     PONG,
     CommandError,
@@ -22,7 +20,10 @@ from quorate.store.reply import (
     format_double,
     printable,
 )
-from quorate.store.slots import place_of
+from quorate.common.slots import place_of
+from quorate.store.command import COMMANDS, keys_of
+from quorate.store.commands.flush import sparing_services
+from quorate.store.lua.libraries import text
 from quorate.store.state.space import Space
 
 if TYPE_CHECKING:

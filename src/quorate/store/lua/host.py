@@ -8,12 +8,12 @@ from functools import partial
 from hashlib import sha1
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.store.limits import CAPACITY_CODES
+from quorate.common.limits import CAPACITY_CODES
+from quorate.common.reply import CommandError, Reply, ReplyError, printable
 from quorate.store.lua.calls import Calls, error_of, from_reply, to_reply
 from quorate.store.lua.libraries import ScriptError, library_functions, text
 from quorate.store.moves import is_refusal
 from quorate.store.random_stream import Stream
-from quorate.store.reply import CommandError, Reply, ReplyError, printable
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

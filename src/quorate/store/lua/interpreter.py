@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from lupa import lua51
 
-from quorate.store.limits import LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
+from quorate.common.limits import LOOKED_UP, ORDERED, SCRIPT_COUNT_MAX
+from quorate.common.reply import CommandError, Reply
 from quorate.store.lua.host import ARGUMENT_ERRORS, STEPS_PER_ELEMENT, Host, refusal_of, syntax_refusal
 from quorate.store.lua.libraries import NULL, ScriptError, check_depth
 from quorate.store.lua.metering import metered
-from quorate.store.reply import CommandError, Reply
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

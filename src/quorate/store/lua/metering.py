@@ -17,7 +17,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from quorate.store.reply import CommandError
+from quorate.common.reply import CommandError
 
 _METER: Final = "__quorate"
 _TOKEN: Final = re.compile(

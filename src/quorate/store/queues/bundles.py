@@ -8,7 +8,7 @@ neither ready nor running. So a few jobs that wait for a long time do not keep a
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
-from quorate.store.queues.messages import NewJob
+from quorate.common.queue_messages import NewJob
 from quorate.store.state.space import Space
 
 R = TypeVar("R")

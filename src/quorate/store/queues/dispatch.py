@@ -10,10 +10,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from quorate.store.commands.tenures import fenced, is_held
-from quorate.store.queues.bundles import ID_COUNT
-from quorate.store.queues.jobs import FREE_LOSS_COUNT, JOB_COST, Jobs, Record, Seat
-from quorate.store.queues.messages import (
+from quorate.common.queue_messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
     REMOTE_WORKER,
@@ -27,8 +24,11 @@ from quorate.store.queues.messages import (
     TakenWithNotes,
     worker_tenure,
 )
+from quorate.common.reply import CommandError
+from quorate.store.commands.tenures import fenced, is_held
+from quorate.store.queues.bundles import ID_COUNT
+from quorate.store.queues.jobs import FREE_LOSS_COUNT, JOB_COST, Jobs, Record, Seat
 from quorate.store.queues.shares import PATIENCE_MS, shares_of
-from quorate.store.reply import CommandError
 
 WORKER_COUNT_MAX: Final = 1_000
 _CONFLICT_DELAY_MS: Final = 50

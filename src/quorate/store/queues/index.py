@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
+from quorate.datatypes.values import Hash, List
 from quorate.store.state.space import Space, WrongTypeError
-from quorate.store.state.values import Hash, List
 
 PAGE_ITEM_COUNT_MAX: Final = 256
 COUNTED_PAGE_COUNT_MAX: Final = 256

@@ -15,12 +15,9 @@ from typing import Annotated, Final, Literal, TypeAlias, TypeVar, get_args
 import msgspec
 from msgspec.structs import astuple
 
-from quorate.kernel import Malformed
-from quorate.store.bodies import BodyCodec
-from quorate.store.queues.bundles import ID_COUNT, Bundles
-from quorate.store.queues.index import Edits, Index
-from quorate.store.queues.limits import Groups, Limiting, Waiting
-from quorate.store.queues.messages import (
+from quorate.common.backend import Change
+from quorate.common.bodies import BodyCodec
+from quorate.common.queue_messages import (
     BLOB_GRACE_MS,
     HEADER_PREFIX,
     PRIORITY_MAX,
@@ -30,9 +27,13 @@ from quorate.store.queues.messages import (
     from_reference,
     parts_prefix,
 )
-from quorate.store.reply import CommandError, printable
-from quorate.store.state.space import Change, Space
-from quorate.store.state.values import Hash, List
+from quorate.common.reply import CommandError, printable
+from quorate.datatypes.values import Hash, List
+from quorate.kernel import Malformed
+from quorate.store.queues.bundles import ID_COUNT, Bundles
+from quorate.store.queues.index import Edits, Index
+from quorate.store.queues.limits import Groups, Limiting, Waiting
+from quorate.store.state.space import Space
 
 T = TypeVar("T")
 State: TypeAlias = Literal["delayed", "blocked", "ready", "suspect", "running", "failed"]

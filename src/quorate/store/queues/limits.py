@@ -14,13 +14,13 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from quorate.common.bodies import BodyCodec
+from quorate.common.queue_messages import BATCH_COUNT_MAX, Declared, Limit, Limits
+from quorate.common.reply import CommandError
+from quorate.datatypes.values import List
 from quorate.kernel import Malformed
-from quorate.store.bodies import BodyCodec
 from quorate.store.queues.index import Edits, Index
-from quorate.store.queues.messages import BATCH_COUNT_MAX, Declared, Limit, Limits
-from quorate.store.reply import CommandError
 from quorate.store.state.space import Space
-from quorate.store.state.values import List
 
 Waiting: TypeAlias = Literal["ready", "suspect"]
 

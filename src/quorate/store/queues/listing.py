@@ -7,10 +7,9 @@ readers see such a job as ready. As with an expired key, log time decides, and t
 from collections.abc import Callable, Iterator
 from itertools import islice, takewhile
 
+from quorate.common.queue_messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Found, Page, result_key, size_of
+from quorate.common.reply import CommandError, NeedsLogError, printable
 from quorate.store.queues.jobs import JOB_COST, Jobs, Record, due_end
-from quorate.store.queues.messages import BATCH_BYTES_MAX, BATCH_COUNT_MAX, Found, Page, result_key, size_of
-from quorate.store.reply import CommandError, printable
-from quorate.store.state.space import NeedsLogError
 
 
 def count_jobs(queue: Jobs, time_ms: int) -> dict[str, int]:

@@ -12,22 +12,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.common.backend import Change
+from quorate.common.keys import PAGES, is_page_row, prefix_end
+from quorate.common.limits import ARGUMENT_BYTES_MAX
+from quorate.common.slots import place_of
+from quorate.datatypes import rows
+from quorate.datatypes.pages import patches
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, changes_in
+from quorate.datatypes.pages.sorted_sets import PagedSortedSet
+from quorate.datatypes.values import Entry, Value, decode_entry
 from quorate.protocols.transactions import KEY_BYTES_MAX, RESERVED, STRING, Span
 from quorate.store import moves
 from quorate.store.commands.tenures import all_tenures
 from quorate.store.commands.transactions import named_keys
-from quorate.store.limits import ARGUMENT_BYTES_MAX
-from quorate.store.pages import patches
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, changes_in
-from quorate.store.pages.sorted_sets import PagedSortedSet
-from quorate.store.range_pages import rows
-from quorate.store.slots import place_of
 from quorate.store.state.machine import KeyValueStore
-from quorate.store.state.ordered_keys import live_keys, prefix_end
+from quorate.store.state.ordered_keys import live_keys
 from quorate.store.state.page_space import OWNER, PAGE, PageSpace
-from quorate.store.state.space import Change, Space
-from quorate.store.state.values import Entry, Value, decode_entry
+from quorate.store.state.space import Space
 
 # The limit of Redis commands in ranges, so that a backup can restore the row.
 _ROW_BYTES_MAX: Final = ARGUMENT_BYTES_MAX - 256 - KEY_BYTES_MAX
@@ -156,7 +158,7 @@ class MoveSource:
             owner = _row_of(place, value.file.id)
             if owner not in self._followed:
                 self._followed.add(owner)
-                self.found.append((owner, prefix_end(owner) or rows.PAGES[1]))
+                self.found.append((owner, prefix_end(owner) or PAGES[1]))
             value = replace(value, file=PageFile(owner[len(RESERVED) :], 0, value.file.next_number))
         return rows.encode(Entry(value, 0, expires_ms))
 
@@ -192,7 +194,7 @@ class MoveSource:
         """Return the keys, with their prefix, that the ranges cannot hold now, each with the reason."""
         found: dict[bytes, str] = {}
         for key in self._suspects:
-            if rows.is_page_row(key):
+            if is_page_row(key):
                 owner = self._page_row(key[: rows.OWNER_BYTES])
                 if owner and (reason := _why_too_large(key, self._page_row(key) or b"")):
                     found[self._move.prefix + owner[1:]] = f"one of its elements is too large: {reason}"
@@ -215,12 +217,12 @@ def _why_too_large(key: bytes, stored: bytes) -> str:
 
 def _row_of(place: int, name: bytes) -> bytes:
     """Return the key in the ranges of a page of a group, or of the owner row if the name is that of a collection."""
-    return rows.PAGES[0] + place.to_bytes(rows.ID_BYTES - NUMBER_BYTES) + name[len(PAGE) :]
+    return PAGES[0] + place.to_bytes(rows.ID_BYTES - NUMBER_BYTES) + name[len(PAGE) :]
 
 
 def _page_of(key: bytes) -> tuple[int, bytes]:
     """Undo `_row_of`."""
-    return int.from_bytes(key[len(rows.PAGES[0]) : _ID_AT]), PAGE + key[_ID_AT:]
+    return int.from_bytes(key[len(PAGES[0]) : _ID_AT]), PAGE + key[_ID_AT:]
 
 
 def _without_patches(pages: PageSpace, name: bytes) -> Entry[Value] | None:

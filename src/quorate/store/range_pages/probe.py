@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.pages.head import Head
-from quorate.store.pages.streams import PagedStream
-from quorate.store.pages.tree import Tree
-from quorate.store.range_pages.snapshot import MissingRowError, Snapshot
-from quorate.store.reply import CommandError, Reply
+from quorate.common.reply import CommandError, Reply
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.streams import PagedStream
+from quorate.datatypes.pages.tree import Tree
+from quorate.datatypes.snapshot import MissingRowError, Snapshot
 from quorate.store.state.machine import KeyValueStore
 
 _AHEAD_BYTES_MAX: Final = 32 << 20

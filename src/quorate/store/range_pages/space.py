@@ -2,17 +2,18 @@
 
 from hashlib import blake2b
 
+from quorate.common.keys import GARBAGE, PAGE
+from quorate.datatypes import rows
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import Page, PageFile
+from quorate.datatypes.snapshot import Snapshot
 from quorate.protocols.transactions import RESERVED
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import Page, PageFile
-from quorate.store.range_pages import rows
-from quorate.store.range_pages.snapshot import Snapshot
 from quorate.store.state.machine import KeyValueStore
 from quorate.store.state.page_space import PageSpace
 
 
 def _garbage_row(name: bytes) -> bytes:
-    return rows.GARBAGE + name[len(rows.PAGE) :]
+    return GARBAGE + name[len(PAGE) :]
 
 
 class RangePages(PageSpace):
@@ -47,7 +48,7 @@ class RangePages(PageSpace):
     def new_file(self) -> PageFile:
         """Return an empty file with a random id."""
         self._last_id = blake2b(self._last_id, digest_size=rows.ID_BYTES).digest()
-        file = PageFile(rows.PAGE + self._last_id)
+        file = PageFile(PAGE + self._last_id)
         file.bind(self.for_heads)
         return file
 
@@ -68,5 +69,5 @@ class RangePages(PageSpace):
         return {
             RESERVED + name: rows.encode(entry)
             for name, entry in self.table.items()
-            if entry is not None or name.startswith(rows.PAGE)
+            if entry is not None or name.startswith(PAGE)
         }

@@ -3,11 +3,11 @@
 Source: `rdb.h` and `listpack.c` of Redis 7.0, and files written by Redis 7.0 and 8.8 and by Valkey 9.1.
 """
 
+from quorate.datatypes.orders import BadFormat, member_key, rank_key
 from quorate.store.rdb import hyperloglog
 from quorate.store.rdb.checksum import crc64
 from quorate.store.rdb.elements import (
     ELEMENT_TYPES,
-    BadFormat,
     ConsumerRecord,
     EntryRecord,
     GroupRecord,
@@ -19,7 +19,6 @@ from quorate.store.rdb.elements import (
     element_bytes,
 )
 from quorate.store.rdb.file_reader import FileReader, StoredKey
-from quorate.store.rdb.orders import member_key, rank_key
 from quorate.store.rdb.writer import END, HEADER, TYPES, Encoder, encode_key, encode_length, encode_string
 
 __all__ = [

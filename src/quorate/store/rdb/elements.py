@@ -13,15 +13,13 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from quorate.datatypes.orders import BadFormat
+
 Kind: TypeAlias = Literal["string", "list", "set", "hash", "zset", "stream"]
 Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 # msgspec cannot check this upper bound; MessagePack has no larger integers.
 _IdPart: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 Id: TypeAlias = tuple[_IdPart, _IdPart]
-
-
-class BadFormat(ValueError):
-    """The bytes are not valid in the format. The message is a phrase without a subject."""
 
 
 class Unsupported(NamedTuple):

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from quorate.store.rdb.elements import BadFormat, Kind, Unsupported
+from quorate.datatypes.orders import BadFormat
+from quorate.store.rdb.elements import Kind, Unsupported
 from quorate.store.rdb.source import Source
 from quorate.store.rdb.value_reader import VALKEY_VERSION_MIN, module_name, read_value
 

@@ -11,9 +11,9 @@ import struct
 from collections.abc import Iterable
 from typing import Final
 
+from quorate.datatypes.orders import BadFormat
 from quorate.kernel import Undecodable
 from quorate.sketches import HyperLogLog
-from quorate.store.rdb.elements import BadFormat
 
 MAGIC: Final = b"HYLL"
 PRECISION: Final = 14

@@ -7,7 +7,7 @@ import struct
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from quorate.store.rdb.elements import BadFormat
+from quorate.datatypes.orders import BadFormat
 
 _END: Final = 0xFF
 _COUNT_UNKNOWN: Final = 0xFFFF

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from quorate.store.rdb.elements import BadFormat
+from quorate.datatypes.orders import BadFormat
 
 STRING_BYTES_MAX: Final = 64 << 20
 """A longer string is skipped without being held in memory. It is above the limit of values, with room for packing."""

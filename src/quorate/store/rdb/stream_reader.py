@@ -5,15 +5,8 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Any, Final
 
-from quorate.store.rdb.elements import (
-    BadFormat,
-    ConsumerRecord,
-    EntryRecord,
-    GroupRecord,
-    IdsRecord,
-    PendingRecord,
-    Unsupported,
-)
+from quorate.datatypes.orders import BadFormat
+from quorate.store.rdb.elements import ConsumerRecord, EntryRecord, GroupRecord, IdsRecord, PendingRecord, Unsupported
 from quorate.store.rdb.packed import read_listpack
 from quorate.store.rdb.source import Source
 

@@ -6,7 +6,8 @@ from functools import partial
 from math import inf, isnan, nan
 from typing import Any, Final, TypeAlias
 
-from quorate.store.rdb.elements import BadFormat, Kind, Unsupported
+from quorate.datatypes.orders import BadFormat
+from quorate.store.rdb.elements import Kind, Unsupported
 from quorate.store.rdb.packed import read_intset, read_listpack, read_ziplist, read_zipmap
 from quorate.store.rdb.source import Source
 from quorate.store.rdb.stream_reader import read_stream

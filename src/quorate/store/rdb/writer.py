@@ -4,11 +4,11 @@ import struct
 from collections.abc import Iterable
 from typing import Any, Final
 
+from quorate.datatypes.streams import BLOCK_BYTES, BLOCK_ENTRY_COUNT
 from quorate.store.rdb.elements import ConsumerRecord, EntryRecord, GroupRecord, IdsRecord, Kind, PendingRecord
 from quorate.store.rdb.file_reader import EOF, EXPIRY_MS, SELECT
 from quorate.store.rdb.packed import write_listpack
 from quorate.store.rdb.stream_reader import ID, PART_MASK, SAME_FIELDS
-from quorate.store.state.streams import BLOCK_BYTES, BLOCK_ENTRY_COUNT
 
 VERSION: Final = 10
 HEADER: Final = b"REDIS%04d" % VERSION

@@ -3,9 +3,9 @@
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
+from quorate.datatypes.untracked import untrack
 from quorate.store.state.footprint import CLEAN_KEY_BYTES
 from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF, OpenLeaves
-from quorate.store.untracked import untrack
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space

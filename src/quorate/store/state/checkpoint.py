@@ -15,6 +15,7 @@ from copy import deepcopy
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorate.datatypes.values import due_of
 from quorate.kernel import LogIndex, errors
 from quorate.storage import Erasure, checkpoint_any
 from quorate.store.runs import Runs
@@ -22,7 +23,6 @@ from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta
 from quorate.store.state.expiry_index import EXPIRY_PREFIX, cell_of, row_of
 from quorate.store.state.footprint import decoded_bytes
 from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed
-from quorate.store.state.values import due_of
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

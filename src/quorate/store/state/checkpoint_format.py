@@ -9,8 +9,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.kernel import FORMAT, Codec, Malformed, errors
-from quorate.store.reply import (
+from quorate.common.reply import (
     NIL_ARRAY,
     Coordinate,
     KeyedRows,
@@ -21,6 +20,7 @@ from quorate.store.reply import (
     ReplySet,
     SimpleString,
 )
+from quorate.kernel import FORMAT, Codec, Malformed, errors
 from quorate.store.state.eviction_settings import EvictionState
 from quorate.store.state.log_time import LogTime
 

@@ -14,9 +14,10 @@ so the limit holds at any rate of writes. Sizes change only between commands: a 
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.commands import needs_format
+from quorate.common.reply import OK, CommandError, Reply
 from quorate.kernel.errors import Corrupt
-from quorate.store.command import COMMANDS, StoreCommand, keys_of, needs_format
-from quorate.store.reply import OK, CommandError, Reply
+from quorate.store.command import COMMANDS, StoreCommand, keys_of
 from quorate.store.state.eviction_ledger import STEP_KEY_COUNT, Ledger, rows_of, write_row
 from quorate.store.state.eviction_settings import (
     EVICT,
@@ -32,7 +33,7 @@ from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import SERVICE_PREFIX, Space
 
 if TYPE_CHECKING:
-    from quorate.store.command import Command
+    from quorate.common.commands import Command
     from quorate.store.state.machine import KeyValueStore
 
 UNREPORTED_COUNT_MAX: Final = 20_000

@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.store.pages.head import Head
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.values import Entry, Value, value_bytes
 from quorate.store.runs import RUN_COUNT
 from quorate.store.state.eviction_settings import KEY_BYTES, Usage
 from quorate.store.state.ordered_keys import keys_in_order
 from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Space
-from quorate.store.state.values import Entry, Value, value_bytes
 
 ELEMENT_BYTES: Final = 8
 """Counted for each element of a collection in addition to its strings."""

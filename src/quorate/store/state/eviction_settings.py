@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.store.reply import ReplyError
+from quorate.common.reply import ReplyError
 
 MAXMEMORY: Final = b"QUORATE.MAXMEMORY"
 USED: Final = b"QUORATE.USED"

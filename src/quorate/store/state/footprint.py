@@ -5,10 +5,10 @@ They decide only when values leave the cache and when checkpoints begin, so repl
 
 from typing import Any, Final
 
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import PackedLeaf, Page
-from quorate.store.state.streams import Stream
-from quorate.store.state.values import Entry, Hash, List, Set, SortedSet, Value, value_bytes
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import PackedLeaf, Page
+from quorate.datatypes.streams import Stream
+from quorate.datatypes.values import Entry, Hash, List, Set, SortedSet, Value, value_bytes
 
 CLEAN_KEY_BYTES: Final = 520
 """A cached key without the bytes of key and value: its cells in the table and in the cache, and its entry."""

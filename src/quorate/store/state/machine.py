@@ -11,11 +11,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
-from quorate.kernel.errors import ForeignData, QuorateError
-from quorate.store import decisions, moves
-from quorate.store.command import COMMANDS, Command, needs_format
-from quorate.store.limits import (
+from quorate.common.backend import Change
+from quorate.common.commands import Command, needs_format
+from quorate.common.limits import (
     ARGUMENT,
     CREATED_BYTES_PER_ELEMENT,
     LARGE_BYTES,
@@ -24,8 +22,21 @@ from quorate.store.limits import (
     WIDE_ARG_COUNT,
     Limits,
 )
+from quorate.common.reply import (
+    NEEDS_LOG,
+    OK,
+    CommandError,
+    NeedsLog,
+    NeedsLogError,
+    Reply,
+    ReplyError,
+    unknown_command,
+)
+from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
+from quorate.kernel.errors import ForeignData, QuorateError
+from quorate.store import decisions, moves
+from quorate.store.command import COMMANDS
 from quorate.store.random_stream import Stream
-from quorate.store.reply import NEEDS_LOG, OK, CommandError, NeedsLog, Reply, ReplyError, unknown_command
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
@@ -39,7 +50,7 @@ from quorate.store.state.removals import Removals
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans, keep_plan
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.slices import NeedsSlicesError, Slices, too_expensive
-from quorate.store.state.space import Change, LeaseName, NeedsLogError, Space
+from quorate.store.state.space import LeaseName, Space
 
 if TYPE_CHECKING:
     from quorate.storage import Base

@@ -8,10 +8,10 @@ oldest one, so that leaves in frequent use take the place of others.
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from quorate.store.limits import LOADED_BYTES_PER_ELEMENT
-from quorate.store.pages.page import PackedLeaf, Page
+from quorate.common.limits import LOADED_BYTES_PER_ELEMENT
+from quorate.datatypes.pages.page import PackedLeaf, Page
+from quorate.datatypes.values import Entry, Value, decode_entry, encode_entry
 from quorate.store.state.footprint import CHANGED_KEY_BYTES, decoded_bytes
-from quorate.store.state.values import Entry, Value, decode_entry, encode_entry
 
 if TYPE_CHECKING:
     from quorate.store.state.space import Space

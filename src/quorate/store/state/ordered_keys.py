@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.store.limits import LOOKED_UP
+from quorate.common.keys import prefix_end
+from quorate.common.limits import LOOKED_UP
+from quorate.common.reply import NeedsLogError
+from quorate.datatypes.values import due_of
 from quorate.store.random_stream import Stream
-from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, NeedsLogError, Space
-from quorate.store.state.values import due_of
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore
@@ -29,12 +31,6 @@ _DRAW_WHOLE_COUNT: Final = 64
 CURSOR_COUNT_MAX: Final = 4096
 
 _Keys: TypeAlias = Callable[[bytes, bytes | None], Iterator[bytes]]
-
-
-def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the smallest key greater than all keys with a prefix; None if there is no such key."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None
 
 
 def _fresh_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[bytes]:

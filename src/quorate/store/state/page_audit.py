@@ -5,14 +5,15 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.keys import prefix_end
+from quorate.common.reply import printable
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import NUMBER_BYTES, PageFile
+from quorate.datatypes.pages.tree import Tree
+from quorate.datatypes.values import decode_entry, is_head
 from quorate.kernel.errors import Corrupt
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PageFile
-from quorate.store.pages.tree import Tree
-from quorate.store.reply import printable
-from quorate.store.state.ordered_keys import live_keys, prefix_end
+from quorate.store.state.ordered_keys import live_keys
 from quorate.store.state.page_space import OWNER, PAGE, PageSpace, Work
-from quorate.store.state.values import decode_entry, is_head
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

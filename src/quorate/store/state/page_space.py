@@ -21,17 +21,18 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from quorate.common.keys import prefix_end
+from quorate.common.limits import CREATED_BYTES_PER_ELEMENT, LOADED_BYTES_PER_ELEMENT, LOOKED_UP, PageLimits
+from quorate.datatypes.pages import patches
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, PageStore, changes_in
+from quorate.datatypes.streams import Stream
+from quorate.datatypes.values import Entry, Value, Whole, paged
 from quorate.kernel import errors
-from quorate.store.limits import CREATED_BYTES_PER_ELEMENT, LOADED_BYTES_PER_ELEMENT, LOOKED_UP, PageLimits
-from quorate.store.pages import patches
-from quorate.store.pages.head import Head
-from quorate.store.pages.page import NUMBER_BYTES, PackedLeaf, Page, PageFile, PageStore, changes_in
 from quorate.store.runs import RUN_COUNT
 from quorate.store.state.open_leaves import OpenLeaves
-from quorate.store.state.ordered_keys import live_keys, prefix_end
+from quorate.store.state.ordered_keys import live_keys
 from quorate.store.state.space import Space
-from quorate.store.state.streams import Stream
-from quorate.store.state.values import Entry, Value, Whole, paged
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
-from quorate.store.command import Command
+from quorate.common.commands import Command
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

@@ -16,8 +16,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from quorate.common.reply import Pairs, Reply, ReplyError, are_integers, reply_bytes
 from quorate.kernel import RequestKey, marks
-from quorate.store.reply import Pairs, Reply, ReplyError, are_integers, reply_bytes
 
 LONG_REPLY_BYTES: Final = 1_024
 """Replies of this size or more count towards `long_bytes_max`."""

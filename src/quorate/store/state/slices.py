@@ -13,11 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorate.common.commands import Command, transaction_body
+from quorate.common.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED, remedy_for
+from quorate.common.reply import CommandError, NeedsLog, Reply
 from quorate.kernel import marks
-from quorate.store.command import Command
-from quorate.store.commands.transactions import transaction_body
-from quorate.store.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED, remedy_for
-from quorate.store.reply import CommandError, NeedsLog, Reply
 
 if TYPE_CHECKING:
     from greenlet import greenlet

@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.store.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
-from quorate.store.pages.head import Head
-from quorate.store.reply import WRONG_TYPE, CommandError
-from quorate.store.runs import RUN_COUNT, Runs
-from quorate.store.state.footprint import CHANGED_KEY_BYTES, OVERHEADS, changed_collection_bytes, decoded_bytes
-from quorate.store.state.streams import Group, Stream
-from quorate.store.state.values import (
+from quorate.common.backend import Change, ChangeKind
+from quorate.common.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
+from quorate.common.reply import WRONG_TYPE, CommandError, NeedsLogError
+from quorate.datatypes.pages.head import Head
+from quorate.datatypes.streams import Group, Stream
+from quorate.datatypes.values import (
     PAGED,
     Entry,
     Hash,
@@ -28,6 +27,8 @@ from quorate.store.state.values import (
     encode_entry,
     value_bytes,
 )
+from quorate.store.runs import RUN_COUNT, Runs
+from quorate.store.state.footprint import CHANGED_KEY_BYTES, OVERHEADS, changed_collection_bytes, decoded_bytes
 
 if TYPE_CHECKING:
     from quorate.store.state.eviction_ledger import Ledger
@@ -35,26 +36,8 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-ChangeKind: TypeAlias = Literal["put", "delete", "expire", "flush"]
 LeaseName: TypeAlias = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
 """The lease of a tenure, by its name and holder; or one of the etcd port, by its id."""
-
-
-class Change(msgspec.Struct, frozen=True, gc=False):
-    """One change of one key; or a flush of too many keys to report each, whose `key` is empty."""
-
-    # Revision of the store after the command that made the change.
-    revision: int
-    db: int
-    key: bytes
-    kind: ChangeKind
-    # Name and arguments of the command that made it; meaningless for an expiry.
-    command: list[bytes] = []
-    # Only for a flush, and valid only while it is reported: returns the removed keys with a prefix, or None if they are
-    # too many.
-    removed_keys: Callable[[bytes], list[bytes] | None] | None = None
-    # Whether nothing has changed, and `key` is only a name whose watchers must wake; see `Space.signal`.
-    is_signal: bool = False
 
 
 SERVICE_PREFIX: Final = b"quorate:"
@@ -87,10 +70,6 @@ class WrongTypeError(CommandError):
 
     def __init__(self) -> None:
         super().__init__(WRONG_TYPE.code, WRONG_TYPE.text)
-
-
-class NeedsLogError(Exception):
-    """A read found a key that has expired by the wall clock but not yet by log time."""
 
 
 class Space:

@@ -9,9 +9,9 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
-from quorate.api import WorkerOptions, run_workers
 from quorate.kernel.errors import QuorateError
 from quorate.runtime import unblock_output
+from quorate.workers.supervisor import WorkerOptions, run_workers
 
 
 class Command(BaseCommand):

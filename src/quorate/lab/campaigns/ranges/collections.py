@@ -1,6 +1,7 @@
 """The client for tiny pages on a keyspace in ranges, and the check that its unused pages are removed."""
 
 from quorate.client import Connection, RangeKeyspace
+from quorate.common.keys import GARBAGE_ROWS, PAGES
 from quorate.env import Address
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.campaigns.paged_collections import PagedCollections
@@ -21,9 +22,9 @@ async def has_garbage(shop: RangeKeyspace) -> bool:
     if problems := await shop.check_pages():
         raise Failed("divergence", problems[0])
     stored = {key: value async for key, _time, value in shop.stored_rows(None, await shop.now())}
-    if any(key.startswith(rows.GARBAGE_ROWS[0]) for key in stored):
+    if any(key.startswith(GARBAGE_ROWS[0]) for key in stored):
         return True
-    owners = {key[: rows.OWNER_BYTES] for key in stored if key.startswith(rows.PAGES[0])}
+    owners = {key[: rows.OWNER_BYTES] for key in stored if key.startswith(PAGES[0])}
     if len(owners) != sum(map(rows.is_paged, stored.values())):
         raise Failed("divergence", "a Redis command has removed a head, but left no garbage row")
     return False

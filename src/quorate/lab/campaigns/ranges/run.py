@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.client import ISOLATIONS, RangeKeyspace, RemoteExecutor
+from quorate.common.keys import PAGES
 from quorate.kernel import Duration, NodeId, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
@@ -23,7 +24,6 @@ from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
 from quorate.protocols.transactions import STATES, Commit, Scan, Vote
 from quorate.server import Index, Keyspace, Move, Placement, RangesPart
 from quorate.sim import LinkPolicy
-from quorate.store import range_calls
 
 _NAME: Final = "shop"
 _SKEW_MS_MAX: Final = 400
@@ -232,7 +232,7 @@ class RangesRun(LoopRun):
 
 def _maybe_split_pages(upkeep: Any, rng: random.Random) -> bool:
     """Split a range at one of its pages."""
-    state, (start, end) = upkeep.replica.state, range_calls.rows.PAGES
+    state, (start, end) = upkeep.replica.state, PAGES
     scan = Scan(max(start, state.start), min(end, state.end), state.time, 200)
     found = upkeep.replica.machine.versions.page(scan).rows if scan.start < scan.end else []
     return bool(found and upkeep.maybe_split_at(rng.choice(found)[0]))

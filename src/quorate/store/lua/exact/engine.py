@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.common.reply import BigNumber, Reply, ReplyError, ReplySet, SimpleString, VerbatimText, printable
 from quorate.store.lua.exact.binary import Bits, MessagePack, Structs
 from quorate.store.lua.exact.cjson import Json
 from quorate.store.lua.exact.runtime import ExactRuntime
@@ -16,7 +17,6 @@ from quorate.store.lua.translated.engine import Engine, Script, readonly
 from quorate.store.lua.translated.runtime import Values
 from quorate.store.lua.translated.statements import Dialect
 from quorate.store.lua.translated.values import Table
-from quorate.store.reply import BigNumber, Reply, ReplyError, ReplySet, SimpleString, VerbatimText, printable
 
 FORMAT: Final = 4
 # What a command leaves in memory until the script ends, for undoing it.

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any, Final
 
+from quorate.common.reply import CommandError
 from quorate.store.lua.exact.nodes import Nodes, array_size, hash_of, power_of_two
 from quorate.store.lua.translated.runtime import CALLBACK_DEPTH, Runtime, Values
 from quorate.store.lua.translated.values import Table, number_key, plain_key
-from quorate.store.reply import CommandError
 
 ALLOCATED_BYTES_MAX: Final = 512 << 20
 """All that a script allocates. Freed memory counts too, because the time at which it is freed differs between nodes."""

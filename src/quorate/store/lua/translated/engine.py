@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
-from quorate.store.limits import SCRIPT_COUNT_MAX
+from quorate.common.limits import SCRIPT_COUNT_MAX
+from quorate.common.reply import Reply
 from quorate.store.lua.calls import to_reply
 from quorate.store.lua.host import ARGUMENT_ERRORS, STEPS_PER_ELEMENT, Host, refusal_of, syntax_refusal
 from quorate.store.lua.libraries import NULL, ScriptError, check_depth, library_functions
@@ -16,7 +17,6 @@ from quorate.store.lua.translated.runtime import DEPTH_MAX, Runtime, Values
 from quorate.store.lua.translated.statements import Dialect, Statements, translate
 from quorate.store.lua.translated.strings import Strings
 from quorate.store.lua.translated.values import SHORT_BYTES_MAX, Table, plain_key
-from quorate.store.reply import Reply
 
 if TYPE_CHECKING:
     from quorate.store.state.machine import KeyValueStore

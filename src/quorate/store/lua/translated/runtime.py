@@ -12,6 +12,7 @@ from functools import partial
 from types import FrameType
 from typing import Any, Final, NoReturn, TypeAlias
 
+from quorate.common.reply import CommandError
 from quorate.store.lua.libraries import ScriptError
 from quorate.store.lua.translated.native import ORDERED_KEY_COUNT_MAX, NativeLua
 from quorate.store.lua.translated.values import (
@@ -24,7 +25,6 @@ from quorate.store.lua.translated.values import (
     plain_key,
     type_name,
 )
-from quorate.store.reply import CommandError
 
 Values: TypeAlias = tuple[Any, ...]
 

@@ -7,8 +7,8 @@ Names in the Python code: `v1` is a variable of the script, `t1` a temporary val
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from quorate.common.reply import CommandError
 from quorate.store.lua.translated.tokens import Token
-from quorate.store.reply import CommandError
 
 # Below the limits of Python's compiler, which differ between versions.
 _INDENT_MAX: Final = 90

@@ -1,1 +1,0 @@
-"""Applications: what they declare, the processes that run them, and the store for their tests."""

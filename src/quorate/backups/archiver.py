@@ -1,0 +1,310 @@
+"""Writes backups and the committed log of a running cluster to a repository."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from functools import partial
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from quorate.backups.images import add_backup, readable, store_pairs
+from quorate.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
+from quorate.backups.source import Relay, Source
+from quorate.backups.tails import Tails
+from quorate.backups.timeline import Timeline
+from quorate.client import LocalExecutor, RemoteExecutor
+from quorate.env import Address
+from quorate.kernel import NodeId
+from quorate.kernel.errors import (
+    Corrupt,
+    Fenced,
+    HistoryCollected,
+    OperationError,
+    TooLarge,
+    Unreachable,
+    UsageError,
+)
+from quorate.server import copies_of_all, exports, load_share
+from quorate.storage import MemoryBase
+from quorate.store import decisions, range_calls
+
+_REPORT_INTERVAL_US: Final = 60_000_000
+_RETRY_S: Final = 30.0
+_INVENTORY_INTERVAL_S: Final = 300
+
+
+class Archiver:
+    """Copies one cluster to one repository. With `keep_s`, it prunes after each backup.
+
+    `follow` calls `on_outcome` with "log" or "backup", and the reason if that has failed.
+    """
+
+    def __init__(
+        self,
+        executor: RemoteExecutor | LocalExecutor | Relay,
+        repository: Repository,
+        report: Callable[[str], None],
+        keep_s: float | None = None,
+        *,
+        on_outcome: Callable[[str, str], None] = lambda _work, _cause: None,
+    ) -> None:
+        # Set while there is a backup, and the log continues it.
+        self.is_following = asyncio.Event()
+        self._on_outcome = on_outcome
+        self._executor = executor
+        self._repository = repository
+        self._report = report
+        self._keep_s = keep_s
+        # The log has its own connections, so that it is archived during a backup.
+        self._source, self._log_source = Source(executor), Source(executor)
+        self._lock = asyncio.Lock()
+        self._newest: Backup | None = None
+        # Whether the archived log may have commits after its last cut.
+        self._lacks_cut = True
+        # Where the log must continue the groups of the backup in progress.
+        self._begun: dict[str, Segment] = {}
+        # The archived rows that the nodes were not told about, besides the entries that tell them.
+        self._untold_count = 0
+
+    @contextmanager
+    def testing(self) -> Iterator[None]:
+        """Prune nothing during a restore test, and tell the nodes soon after it."""
+        keep_s, self._keep_s = self._keep_s, None
+        try:
+            yield
+        finally:
+            self._keep_s, self._untold_count = keep_s, 1
+
+    async def create(self, *, is_full: bool = False) -> Backup:
+        """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
+        async with self._lock:
+            with closing(self._source):
+                try:
+                    backup = self._newest = await self._create(is_full=is_full)
+                finally:
+                    self._begun = {}
+                self._report(str(backup))
+                await self._publish(self._source, "backup", backup.cluster.time_us)
+        if self._keep_s is not None:
+            self._repository.prune(backup.cluster.time_us - round(self._keep_s * 1e6))
+        return backup
+
+    async def _create(self, *, is_full: bool) -> Backup:
+        source, repository = self._source, self._repository
+        repository.claim(cluster := await source.describe())
+        number = repository.highest("backups") + 1
+        parent = readable(repository, number - 1, self._report)
+        # After a gap, the log may end before or after the last backup.
+        for head in (*_starts(parent).values(), *self._ends().values()):
+            if is_group(head.part):
+                with suppress(HistoryCollected):
+                    await source.on_any(
+                        partial(source.open_log, part=head.part, since=head.position, checksum=head.checksum)
+                    )
+        return await add_backup(
+            repository, None if is_full else parent, partial(self._save, number, cluster), self._report
+        )
+
+    def _ends(self) -> dict[str, Segment]:
+        return {segment.part: segment for segment in self._repository.segments()}
+
+    async def _save(self, number: int, cluster: exports.Description, parents: list[Image]) -> Backup:
+        source, backup = self._source, Backup(number, cluster, [], [])
+        tails = Tails(source, self._repository, number)
+
+        async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
+            image = _image_of(part, 0, view := await source.open(at, part, *position))
+            if is_group(part):
+                tails.images[part], self._begun[part] = image, _start(image)
+            return await self._fill(number, parents, image, at, view)
+
+        async with tails.kept() if cluster.needs_cut else nullcontext():
+            for group in range(1, cluster.layout.group_count + 1):
+                backup.images.append(await source.on_any(partial(save, f"group.{group}", ())))
+        backup.cut_us = await tails.finish() if cluster.needs_cut else 0
+        keyspaces = sorted(cluster.layout.keyspaces.items())
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.kind == "ranges"):
+            backup.images.append(
+                await source.on_any(partial(save, part, ("AT", backup.cut_us) if backup.cut_us else ()))
+            )
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
+            backup.images += await self._shares(backup, parents, part)
+        after = await source.describe()
+        if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
+            return await self._save(number, after, parents)
+        backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
+        return backup
+
+    async def _shares(self, backup: Backup, parents: list[Image], part: str) -> list[Image]:
+        images: dict[int, Image] = {}
+        reason = "give their addresses in --at"
+        for at in self._source.addresses:
+            try:
+                view = await self._source.open(at, part)
+                if view.node not in images:
+                    images[view.node] = await self._fill(
+                        backup.number, parents, _image_of(part, view.node, view), at, view
+                    )
+            except OperationError as cause:
+                reason = str(cause)
+        missing = f"{part} lacks the copies of nodes {sorted(backup.cluster.members.keys() - images)} ({reason})"
+        if not copies_of_all(load_share(NodeId(node), MemoryBase(image.meta)) for node, image in images.items()):
+            raise Unreachable(f"{missing}, and some keys have no other copy; nothing was saved")
+        if backup.cluster.members.keys() - images:
+            backup.warnings.append(f"{missing}; writes that only they have are not saved")
+        return list(images.values())
+
+    async def _fill(self, number: int, parents: list[Image], image: Image, at: Address, view: exports.Opened) -> Image:
+        await store_pairs(self._repository, number, parents, image, self._source.pairs(at, view))
+        image.meta = self._source.meta
+        return image
+
+    async def _publish(self, source: Source, name: str, time_us: int) -> None:
+        """Pass a time to the nodes for their metrics, together with that of the last restore test."""
+        times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._repository.highest("tested") // 1_000)
+        try:
+            await source.on_any(lambda at: source.ask(at, "DONE", source.history, *times))
+        except OperationError as cause:
+            self._report(f"warning: the metrics of the nodes were not updated: {cause}")
+
+    async def follow(self, next_backup: Callable[[float], float], interval_s: float) -> None:
+        """Archive the log forever. Outages are reported and retried; only another history ends it with an error.
+
+        Args:
+            next_backup: Returns when a backup is due, given the time of the last one, both in seconds since 1970.
+            interval_s: The pause between two segments.
+        """
+        with closing(self._log_source):
+            self._repository.claim(await self._log_source.describe())
+            self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
+            tasks = [asyncio.create_task(self._archive(interval_s))]
+            try:
+                if self._newest is None:
+                    await self.create()
+                self._report(f"archiving the log every {interval_s:g} s")
+                tasks.append(asyncio.create_task(self._schedule(next_backup)))
+                await asyncio.gather(*tasks)
+            finally:
+                for task in tasks:
+                    task.cancel()
+
+    async def _schedule(self, next_backup: Callable[[float], float]) -> None:
+        for second in count(1):
+            await asyncio.sleep(1)
+            if second % _INVENTORY_INTERVAL_S == 0:
+                self._take_inventory()
+            newest, key = self._newest, self._repository.keys.current
+            due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
+            if due_s <= self._executor.env.clock.wall_ns() / 1e9:
+                try:
+                    self._source.addresses = list(self._log_source.addresses)
+                    await self.create()
+                except (OperationError, Corrupt, OSError) as cause:
+                    self._report(f"warning: {cause}; the next attempt is in {_RETRY_S:g} s")
+                    self._on_outcome("backup", str(cause))
+                    await asyncio.sleep(_RETRY_S)
+                    continue
+            self._on_outcome("backup", "")
+
+    def _take_inventory(self) -> None:
+        """Make a backup due if files were deleted, as by the expiry rule of a bucket. The later log is of no use."""
+        try:
+            with suppress(OSError, UsageError):  # `_archive` notices an absent repository
+                Timeline(self._repository).require_complete()
+        except Corrupt as cause:
+            self._report(f"warning: a new backup begins, because the last one cannot be restored: {cause}")
+            self._newest = None
+
+    async def _archive(self, interval_s: float) -> None:
+        source, heads, published_us = self._log_source, self._ends(), 0
+        while True:
+            try:
+                self._repository.claim(cluster := await source.describe())
+                if await self._poll(cluster, heads):
+                    self.is_following.set()
+                    if self._untold_count > 0 or abs(cluster.time_us - published_us) > _REPORT_INTERVAL_US:
+                        self._untold_count = -1
+                        await self._publish(source, "backup_log", published_us := cluster.time_us)
+                else:
+                    self.is_following.clear()
+                self._on_outcome("log", "")
+            except Fenced:
+                raise
+            except (OperationError, OSError) as cause:
+                self._report(f"warning: the log is not being archived: {cause}")
+                self._on_outcome("log", str(cause))
+            await asyncio.sleep(interval_s)
+
+    async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""
+        if self._newest and self._repository.highest("backups") < self._newest.number:
+            self._report("warning: backups were removed from the repository, or it is no longer mounted")
+            self._newest = None
+            heads.clear()
+        if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
+            self._newest = None
+            # Otherwise the log of a busy cluster would have its next gap before a long backup ends.
+            await self._extend(list(self._begun.values()), heads)
+            return False
+        starts = _starts(self._newest)
+        groups = [start for start in starts.values() if is_group(start.part)]
+        # The groups come last, so that their log has the decision of every commit in that of the ranges.
+        try:
+            await self._extend((start for start in starts.values() if not is_group(start.part)), heads)
+            has_cut = await self._maybe_cut(cluster, heads)
+        except OperationError:
+            await self._extend(groups, heads)  # they would have a gap when the ranges are available again
+            raise
+        await self._extend(groups, heads)
+        if not has_cut and await self._maybe_cut(cluster, heads):
+            await self._extend(groups, heads)
+        return starts.keys() <= heads.keys()
+
+    async def _maybe_cut(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Make a cut if there were commits, so that an idle cluster gets no entries."""
+        if not (cluster.needs_cut and self._lacks_cut):
+            return False
+        cut_us = await self._log_source.cut()
+        # The clock of the node that has answered may be behind.
+        self._lacks_cut = any(head.position > cut_us for head in heads.values() if not is_group(head.part))
+        return True
+
+    async def _extend(self, starts: Iterable[Segment], heads: dict[str, Segment]) -> None:
+        for start in starts:
+            part = start.part
+            head = heads.get(part, start)
+            try:
+                heads[part] = await self._log_source.on_any(partial(self._segment, head))
+            except (HistoryCollected, TooLarge) as cause:
+                self._report(f"warning: gap in the log of {part} after {to_date(head.time_us)}: {cause}")
+                heads.pop(part, None)
+                if start.position <= head.position:
+                    self._newest = None
+
+    async def _segment(self, head: Segment, at: Address) -> Segment:
+        view, rows = await self._log_source.log(at, head.part, head.position, head.checksum)
+        self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
+        # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
+        since = head.position if head.row_count else head.since
+        segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
+        writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
+        self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
+        if not head.row_count and head != segment:
+            self._repository.objects.delete(str(head))
+        self._untold_count += len(rows)
+        return segment
+
+
+def _starts(backup: Backup | None) -> dict[str, Segment]:
+    """Return an empty segment at the position of each image."""
+    return {one.part: _start(one) for one in (backup.logged if backup else [])}
+
+
+def _start(image: Image) -> Segment:
+    return Segment(image.position, image.time_us, image.position, image.checksum, 0, image.part)
+
+
+def _image_of(part: str, node: int, view: exports.Opened) -> Image:
+    return Image(part, node, view.position, view.checksum, view.time_us)

@@ -1,0 +1,19 @@
+"""Copies data into a cluster from Redis, etcd and files, and out of it into files; see docs/moving-in.md."""
+
+from quorate.transfer.commands import Secrets, Target, new_report, run_export, run_import
+from quorate.transfer.pieces import Options
+from quorate.transfer.renaming import Selection, copy_renamed, require_unused
+from quorate.transfer.report import Report
+
+__all__ = [
+    "Options",
+    "Report",
+    "Secrets",
+    "Selection",
+    "Target",
+    "copy_renamed",
+    "new_report",
+    "require_unused",
+    "run_export",
+    "run_import",
+]
