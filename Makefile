@@ -21,7 +21,7 @@ $(STAMP): requirements.lock pyproject.toml
 	@touch $(STAMP)
 
 demo: $(STAMP)
-	@$(BIN)/quorate trial
+	@$(BIN)/quorate lab trial
 
 test: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
@@ -54,7 +54,7 @@ check: lint types layers test
 
 # Local clusters beside each other, in alternation.
 bench: $(STAMP)
-	@$(BIN)/quorate bench
+	@$(BIN)/quorate lab bench
 
 # The checkers, then data structures and protocol machines; one alone: .venv/bin/python -m benchmarks parts clocks
 bench-parts: $(STAMP)
@@ -89,7 +89,7 @@ release: audit check
 SEED ?= 1
 LEVEL ?= loop
 sim: $(STAMP)
-	@$(BIN)/quorate sim --seed $(SEED) --level $(LEVEL) --trace
+	@$(BIN)/quorate lab sim --seed $(SEED) --level $(LEVEL) --trace
 
 # New seeds for this many hours, then the long searches and the fuzzers: make soak HOURS=8
 HOURS ?= 1

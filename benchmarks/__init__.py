@@ -1,1 +1,1 @@
-"""Benchmarks of single parts: `python -m benchmarks`. For whole clusters there is `quorate bench`."""
+"""Benchmarks of single parts: `python -m benchmarks`. For whole clusters there is `quorate lab bench`."""

@@ -1,4 +1,4 @@
-"""`quorate` with the placement of `quorate compare scaling`: range i is on nodes i to i + 2, and node i leads it.
+"""`quorate` with the placement of `quorate lab compare scaling`: range i is on nodes i to i + 2, and node i leads it.
 
 With only one range per node, the balancer may stop while one node leads two ranges and another leads none. The result
 would then depend on its first choices, and could not be compared with the simulation.

@@ -1,4 +1,4 @@
-"""The time of lookups in every placement, compared with uhashring. For other figures: `quorate placement compare`."""
+"""The time of lookups in every placement, compared with uhashring. Other figures: `quorate lab placement compare`."""
 
 import importlib
 

@@ -1,4 +1,4 @@
-"""Transfers in ranges on real nodes, each with the same share of a processor, beside `quorate compare scaling`.
+"""Transfers in ranges on real nodes, each with the same share of a processor, beside `quorate lab compare scaling`.
 
 The workloads are those of the simulation: one range with three copies per node, and 16 clients per node. The nodes
 share one disk and the loopback interface, so this measures how their processor time scales, not that of a network.

@@ -17,6 +17,6 @@ USER 10001:10001
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 EXPOSE 6380 7100 7180
-HEALTHCHECK --interval=15s --timeout=10s --start-period=5m CMD ["quorate", "health", "--check", "live"]
+HEALTHCHECK --interval=15s --timeout=10s --start-period=5m CMD ["quorate", "cluster", "health", "--check", "live"]
 ENTRYPOINT ["quorate"]
 CMD ["serve", "--log-json"]

@@ -14,7 +14,7 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 60s
   ulimits: {nofile: 16384}
-  healthcheck: {test: [CMD, quorate, health]}
+  healthcheck: {test: [CMD, quorate, cluster, health]}
   depends_on:
     init: {condition: service_completed_successfully}
 

@@ -31,7 +31,7 @@ async def main() -> None:
             await aboard.put("departure", "10:00")
             print(f"at sea: {await aboard.increment('sold', 3)} sold")
 
-            # The same as `quorate members add-edge 2 HOST:PORT`.
+            # The same as `quorate cluster members add-edge 2 HOST:PORT`.
             await harbour.executor.admin([b"MEMBERS", b"EDGE", b"2", peers[2].encode()])
             while (sold := int(await ashore.get("sold") or 0)) < 8:  # noqa: ASYNC110  replication is asynchronous
                 await asyncio.sleep(0.01)

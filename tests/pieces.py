@@ -30,7 +30,7 @@ CAMPAIGN = "campaign"
 SLICE_S = 600
 # A test that takes longer hangs. It fails, and the other pieces run.
 TEST_S_MAX = 3600
-# The exit status of `quorate sim` if no run failed but a coverage mark was missed.
+# The exit status of `quorate lab sim` if no run failed but a coverage mark was missed.
 MARK_MISSED = 3
 # The exit status of pytest if the time limit stopped it; pytest itself does not use it.
 OUT_OF_TIME = 75

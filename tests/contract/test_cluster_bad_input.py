@@ -64,7 +64,7 @@ def sent_to(address: str, data: bytes, *, wait_s: float = 5.0, context: ssl.SSLC
 # -- what is wrong with a configuration or a directory --------
 
 
-def one_sentence(result: CompletedProcess[str], status: int = 1) -> str:
+def one_sentence(result: CompletedProcess[str], status: int = 2) -> str:
     lines = result.stderr.strip().splitlines()
     assert result.returncode == status, result.stderr
     assert "Traceback" not in result.stderr
@@ -114,18 +114,18 @@ def test_a_directory_that_cannot_be_used(tmp_path: Path, quorate_command: Comman
     path, data = tmp_path / "node.toml", tmp_path / "data"
     path.write_text(GOOD.format(data=data))
     lock = lock_directory(data, node=1, cluster="quorate")  # type: ignore[arg-type]
-    assert "is in use by another process" in one_sentence(quorate_command("serve", "--config", path))
+    assert "is in use by another process" in one_sentence(quorate_command("serve", "--config", path), 1)
     lock.close()
     lock_directory(tmp_path / "other", node=7, cluster="else").close()  # type: ignore[arg-type]
     path.write_text(GOOD.format(data=tmp_path / "other"))
-    found = one_sentence(quorate_command("serve", "--config", path))
+    found = one_sentence(quorate_command("serve", "--config", path), 1)
     assert "belongs to node 7 of cluster 'else'" in found
     # No directory can be created in /proc.
     path.write_text(GOOD.format(data="/proc/quorate"))
-    assert "/proc/quorate" in one_sentence(quorate_command("serve", "--config", path))
+    assert "/proc/quorate" in one_sentence(quorate_command("serve", "--config", path), 1)
     (tmp_path / "file").write_text("x")
     path.write_text(GOOD.format(data=tmp_path / "file"))
-    assert str(tmp_path / "file") in one_sentence(quorate_command("serve", "--config", path))
+    assert str(tmp_path / "file") in one_sentence(quorate_command("serve", "--config", path), 1)
 
 
 @pytest.mark.parametrize("key", ["peer", "redis", "http"])
@@ -137,7 +137,7 @@ def test_a_port_in_use_is_named(key: str, tmp_path: Path, quorate_command: Comma
         path = tmp_path / "node.toml"
         text = GOOD.format(data=tmp_path / "data").replace('http = ""', 'http = "127.0.0.1:0"')
         path.write_text(text.replace(f'{key} = "127.0.0.1:0"', f'{key} = "127.0.0.1:{port}"'))
-        found = one_sentence(quorate_command("serve", "--config", path))
+        found = one_sentence(quorate_command("serve", "--config", path), 1)
     assert f"127.0.0.1:{port}" in found
     assert "in use" in found
 
@@ -214,11 +214,11 @@ def test_garbage_behind_a_good_greeting_ends_the_link_and_nothing_else(make_clus
 def test_nodes_and_clients_know_each_other_by_certificate(
     make_cluster: Any, quorate_command: Command, tmp_path: Path
 ) -> None:
-    """Mutual TLS with `quorate certs`; a certificate of another authority is refused, and the cluster lives on."""
+    """Mutual TLS with `quorate security certs`; a certificate of another authority is refused, and the cluster lives on."""
     mine, theirs = tmp_path / "mine", tmp_path / "theirs"
     assert quorate_command("certs", "node-1", "node-2", "client", "--dir", mine).returncode == 0
     assert quorate_command("certs", "node-3", "client", "--dir", theirs).returncode == 0
-    assert quorate_command("certs", "node-1", "--dir", mine).returncode == 1
+    assert quorate_command("certs", "node-1", "--dir", mine).returncode == 2
 
     def tls(directory: Path, name: str) -> str:
         files = {"certificate": f"{name}.pem", "key": f"{name}.key", "authority": "ca.pem"}
@@ -289,7 +289,7 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
 
     asyncio.run(fill())
     busy = quorate_command("doctor", node.data)
-    assert busy.returncode == 3
+    assert busy.returncode == 2
     assert "in use by another process" in busy.stderr
     node.end(9)
     before = {path: path.read_bytes() for path in (node.data / "log").iterdir()}
@@ -311,6 +311,6 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
     assert "damaged (offset " in damaged.stdout
     assert path.name in damaged.stdout
     start = quorate_command("serve", "--config", node.path)
-    assert "damaged (offset " in one_sentence(start)
+    assert "damaged (offset " in one_sentence(start, 1)
     nowhere = quorate_command("doctor", node.data / "nowhere")
-    assert one_sentence(nowhere, 3) == f"usage: {node.data / 'nowhere'} is not a node's data directory"
+    assert one_sentence(nowhere) == f"usage: {node.data / 'nowhere'} is not a node's data directory"

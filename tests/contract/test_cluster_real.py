@@ -204,13 +204,13 @@ def test_a_backup_becomes_a_new_cluster(make_cluster: Any, quorate_command: Comm
     node = cluster.wait_for_leader()
     file = tmp_path / "backup"
     busy = quorate_command("snapshot", "save", node.data, file)
-    assert busy.returncode == 1
+    assert busy.returncode == 2
     assert "in use by another process" in busy.stderr
     cluster.stop()
     saved = quorate_command("snapshot", "save", node.data, file)
     assert saved.returncode == 0, saved.stderr
     assert "200 keys" in saved.stdout
-    assert quorate_command("snapshot", "save", node.data, file).returncode == 1
+    assert quorate_command("snapshot", "save", node.data, file).returncode == 2
 
     fresh = make_cluster(name="fresh", cluster="fresh")
     configs = [part for one in fresh.nodes.values() for part in ("--config", one.path)]
@@ -225,7 +225,7 @@ def test_a_backup_becomes_a_new_cluster(make_cluster: Any, quorate_command: Comm
 
     assert asyncio.run(read()) == [b"%d" % place for place in range(200)]
     twice = quorate_command("snapshot", "restore", file, *configs)
-    assert twice.returncode == 1
+    assert twice.returncode == 2
     assert "is not empty; nothing was written" in twice.stderr
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 0xFF

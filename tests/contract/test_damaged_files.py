@@ -120,7 +120,7 @@ def test_a_start_waits_for_the_doctor(start, caplog):
 
     with ExitStack() as stack:
         assert not start("", examine)
-    assert "waiting for `quorate doctor`" in caplog.text
+    assert "waiting for `quorate cluster doctor`" in caplog.text
 
 
 def test_every_file_may_have_a_bad_sector(stopped, start, monkeypatch, tmp_path):
@@ -165,7 +165,7 @@ def test_a_node_waits_for_the_doctor_and_checks_its_state_after_a_fatal_signal(s
         with owned(node.data):
             (node.data / "identity.json").write_bytes(bytes(80))
             node.start()
-            stopped.wait(lambda: "waiting for `quorate doctor`" in node.text(), "the wait")
+            stopped.wait(lambda: "waiting for `quorate cluster doctor`" in node.text(), "the wait")
         wait_for_rebuild(2)
         with quorate.sync.connect(f"quorate://{node.redis}") as db:
             assert db.get("k", consistency="local") == b"precious"

@@ -230,7 +230,7 @@ def join_into(living: Any, files: list[Path], quorate_command: Command) -> None:
     assert again.returncode == 0, again.stdout + again.stderr
     assert "302 of 302 cells belong to it, 0 changed" in again.stdout
     unknown = quorate_command("snapshot", "join", *files, "--at", living.at, "--keyspace", "nowhere")
-    assert unknown.returncode == 3
+    assert unknown.returncode == 2
     assert "contain no leaderless keyspace nowhere" in unknown.stderr
 
 

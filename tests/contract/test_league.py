@@ -29,7 +29,7 @@ def test_only_a_refuted_promise_fails_the_league(tmp_path, monkeypatch):
     assert [league(name, tmp_path) for name in ("nats", "etcd")] == [0, 1]
     for text in (
         "etcd 9.9, registers: PROMISE REFUTED", "nats 9.9, registers: refuted, not promised", "over 2.5 s", "1 &lt; 2",
-        'href="etcd-inserts/history.jsonl"', "quorate trial --system etcd --workload inserts --nodes 3",
+        'href="etcd-inserts/history.jsonl"', "quorate lab trial --system etcd --workload inserts --nodes 3",
     ):  # fmt: skip
         assert text in (tmp_path / "index.html").read_text()
 

@@ -1,4 +1,4 @@
-"""`quorate explore NAME` visits exactly the states that are documented, and every machine of `protocols` has a scope."""
+"""`quorate lab explore NAME` visits exactly the states that are documented, and every machine of `protocols` has a scope."""
 
 import importlib
 import inspect

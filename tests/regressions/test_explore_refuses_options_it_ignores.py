@@ -1,4 +1,4 @@
-"""`quorate explore 2pc --crashes 1` explored no crash and said that every property holds."""
+"""`quorate lab explore 2pc --crashes 1` explored no crash and said that every property holds."""
 
 import pytest
 from typer.testing import CliRunner

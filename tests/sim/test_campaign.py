@@ -83,7 +83,7 @@ def test_the_end_of_a_campaign_names_failures_by_the_command_that_replays_them()
     print_result(console, options, result)
 
     assert "seed 7: invariant: two leaders" in text.getvalue()
-    assert "FAILED  quorate sim --seed 7 --level loop" in text.getvalue()
+    assert "FAILED  quorate lab sim --seed 7 --level loop" in text.getvalue()
 
 
 def test_every_kind_of_harm_has_words() -> None:

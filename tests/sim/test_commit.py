@@ -26,7 +26,7 @@ def test_outcomes_are_atomic_and_are_reached_when_the_design_promises_it(design)
 
 @pytest.mark.slow
 def test_costs_are_as_predicted():
-    """Run `quorate compare commit` to see which one is not."""
+    """Run `quorate lab compare commit` to see which one is not."""
     assert compare_commit()[1]
 
 

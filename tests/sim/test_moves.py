@@ -97,7 +97,7 @@ async def test_a_keyspace_is_declared_filled_and_removed_without_errors(bed):
     with pytest.raises(Refused, match=r"have not started|move_in = true"):
         await bed.move()
     await bed.restart(shop(), [(leader + 2) % 3])
-    with pytest.raises(Unreachable, match="quorate move keys shop"):
+    with pytest.raises(Unreachable, match="quorate cluster move keys shop"):
         await (await bed.client(timeout=10**9)).ranges("shop").get("n")
     assert (await bed.move()).state == "done"
     await asyncio.sleep(0.5)

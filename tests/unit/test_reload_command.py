@@ -1,4 +1,4 @@
-"""`quorate reload` passes a node that is down, and stops at one that refuses its file."""
+"""`quorate cluster reload` passes a node that is down, and stops at one that refuses its file."""
 
 import pytest
 import typer

@@ -1,4 +1,4 @@
-"""The functions of `quorate snapshot`. The work is done in `backups`."""
+"""The functions of `quorate cluster snapshot`. The work is done in `backups`."""
 
 import asyncio
 from collections.abc import Iterator, Sequence

@@ -1,4 +1,4 @@
-"""The file of one stopped node, which `quorate backup pack` and `quorate snapshot save` write.
+"""The file of one stopped node, which `quorate backup pack` and `quorate cluster snapshot save` write.
 
     file   = header group share* group* range*     consecutive streams of chunks (see `storage.chunks`)
     header = a stream without pairs; its meta is a magic string and a `Header`

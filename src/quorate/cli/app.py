@@ -2,9 +2,10 @@
 
 import pkgutil
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import nullcontext
 from functools import cache
+from textwrap import fill
 from typing import Annotated, Any, Final
 
 import typer
@@ -15,114 +16,144 @@ from quorate.cli.verdicts import judging, statuses_of, write_last
 from quorate.kernel.deprecation import old_code
 from quorate.version import __version__
 
-_SECTIONS: Final = {
-    "Start": {
-        "tour": "tour:tour",
-        "up": "cluster:up",
-        "init": "deployment:init",
-        "serve": "deployment:serve",
-        "files": "deployment:files",
-    },
-    "Operate a cluster": {
-        "status": "cluster:status",
-        "health": "deployment:health",
-        "members": "cluster:members",
-        "transfer-leader": "cluster:transfer_leader",
-        "reload": "rollout:reload",
-        "rollout": "rollout:app",
-        "keyspaces": "keyspaces:keyspaces",
-        "ranges": "keyspaces:ranges",
-        "move": "moving:app",
-        "incident": "incident:incident",
-    },
-    "Back up and repair": {
-        "backup": "backup:app",
-        "snapshot": "data:snapshot",
-        "repair": "keyspaces:repair",
-        "doctor": "data:doctor",
-    },
-    "Move data in and out": {
-        "import": "transfer:import_",
-        "export": "transfer:export",
-    },
-    "Secure": {
-        "users": "users:app",
-        "trail": "users:trail",
-        "certs": "data:certs",
-        "keys": "audit:keys",
-        "audit": "audit:app",
-    },
-    "Run applications": {
-        "sql": "sql:sql",
-        "worker": "worker:worker",
-        "queues": "queues:queues",
-        "release": "release:app",
-        "workflows": "workflows:app",
-        "services": "discovery:services",
-        "register": "discovery:register",
-        "gateway": "discovery:gateway",
-        "sidecar": "discovery:sidecar",
-    },
-    "Find bugs": {
-        "trial": "laboratory:trial",
-        "sim": "simulation:sim",
-        "prove": "prove:prove",
-        "check": "check:check",
-        "explore": "check:explore",
-        "trust": "trust:app",
-        "museum": "simulation:museum",
-        "maelstrom-node": "maelstrom:node",
-        "maelstrom-run": "maelstrom:run",
-    },
-    "Compare designs": {
-        "show": "laboratory:show",
-        "compare": "compare:app",
-        "placement": "check:placement",
-        "league": "laboratory:league",
-        "bench": "laboratory:bench",
-    },
+_COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
+    "up": ("Run a cluster on this machine, and print how to reach it.", "cluster:up"),
+    "sql": ("Run SQL, or import, export or mirror a database.", "sql:sql"),
+    "worker": ("Run the jobs, workflows and schedules of an application.", "worker:worker"),
+    "queues": ("Show the jobs in the queues, and retry dead letters.", "queues:queues"),
+    "workflows": ("List, inspect, signal, resume and cancel workflows.", "workflows:app"),
+    "prove": ("Test your own code under faults in the simulator.", "prove:prove"),
+    "init": ("Write the files and passwords of a secure cluster.", "deployment:init"),
+    "serve": ("Run one node.", "deployment:serve"),
+    "status": ("Show the state of each node.", "cluster:status"),
+    "backup": ("Back up, and restore to a point in time.", "backup:app"),
+    "rollout": ("Restart or upgrade the nodes without downtime.", "rollout:app"),
+    "import": ("Copy keys from Redis, Valkey, etcd or a file.", "transfer:import_"),
+    "export": ("Write all keys to a file.", "transfer:export"),
+    "cluster": (
+        "Change the members of a cluster, examine it, and repair it.",
+        {
+            "health": "deployment:health",
+            "members": "cluster:members",
+            "transfer-leader": "cluster:transfer_leader",
+            "reload": "rollout:reload",
+            "keyspaces": "keyspaces:keyspaces",
+            "ranges": "keyspaces:ranges",
+            "move": "moving:app",
+            "incident": "incident:incident",
+            "snapshot": "data:snapshot",
+            "repair": "keyspaces:repair",
+            "doctor": "data:doctor",
+            "files": "deployment:files",
+        },
+    ),
+    "security": (
+        "Manage users, certificates, keys and audit logs.",
+        {
+            "users": "users:app",
+            "trail": "users:trail",
+            "certs": "data:certs",
+            "keys": "audit:keys",
+            "audit": "audit:app",
+        },
+    ),
+    "mesh": (
+        "Register services, route requests, and release new versions.",
+        {
+            "services": "discovery:services",
+            "register": "discovery:register",
+            "gateway": "discovery:gateway",
+            "sidecar": "discovery:sidecar",
+            "release": "release:app",
+        },
+    ),
+    "lab": (
+        "Take the tour; simulate, check and compare distributed systems.",
+        {
+            "tour": "tour:tour",
+            "sim": "simulation:sim",
+            "trial": "laboratory:trial",
+            "check": "check:check",
+            "explore": "check:explore",
+            "trust": "trust:app",
+            "museum": "simulation:museum",
+            "maelstrom-node": "maelstrom:node",
+            "maelstrom-run": "maelstrom:run",
+            "show": "laboratory:show",
+            "compare": "compare:app",
+            "placement": "check:placement",
+            "league": "laboratory:league",
+            "bench": "laboratory:bench",
+        },
+    ),
 }
-"""Section of --help → command → module:name of its function or its `typer.Typer`, in this package."""
-_SECTION_OF: Final = {name: section for section, commands in _SECTIONS.items() for name in commands}
+"""Command → its line in --help, and module:name of its function or `typer.Typer` in this package, or its members."""
+_GROUPS: Final = {name: members for name, (_, members) in _COMMANDS.items() if isinstance(members, dict)}
+_UNGROUPED: Final = {name: target for members in _GROUPS.values() for name, target in members.items()}
+"""The members of the groups also run without the name of their group, as in earlier releases."""
 
 
 @cache
-def _load(name: str) -> Any:
-    section = _SECTION_OF[name]
-    target = pkgutil.resolve_name(f"quorate.cli.{_SECTIONS[section][name]}")
+def _load(name: str, path: str, *, hidden: bool = False) -> Any:
+    target = pkgutil.resolve_name(f"quorate.cli.{path}")
     if name == "bench":
         target = old_code("cli").with_benchmarks(target)
     parent = typer.Typer(pretty_exceptions_enable=False)
     if isinstance(target, typer.Typer):
-        parent.add_typer(target, name=name, rich_help_panel=section)
+        parent.add_typer(target, name=name, hidden=hidden)
     else:
-        parent.command(name, rich_help_panel=section)(target)
+        parent.command(name, hidden=hidden)(target)
     return typer.main.get_group(parent).commands[name]
 
 
+def _load_first_word(name: str) -> Any:
+    if name in _UNGROUPED:
+        return _load(name, _UNGROUPED[name], hidden=True)
+    summary, target = _COMMANDS[name]
+    if isinstance(target, str):
+        return _load(name, target)
+    return _Group(target, lambda member: _load(member, target[member]), name=name, help=summary, no_args_is_help=True)
+
+
 class _Commands(Mapping[str, Any]):
-    """All commands by name; each is imported on first use."""
+    """Commands by name; each is imported on first use."""
+
+    def __init__(self, names: Collection[str], load: Callable[[str], Any]) -> None:
+        self._names, self._load = names, load
 
     def __getitem__(self, name: str) -> Any:
-        return _load(name)
+        return self._load(name)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(_SECTION_OF)
+        return iter(self._names)
 
     def __len__(self) -> int:
-        return len(_SECTION_OF)
+        return len(self._names)
 
 
-class _Root(TyperGroup):
-    def __init__(self, **options: Any) -> None:
-        options["commands"] = _Commands()
+class _Group(TyperGroup):
+    def __init__(self, names: Collection[str], load: Callable[[str], Any], **options: Any) -> None:
+        options["commands"] = _Commands(names, load)
         super().__init__(**options)
 
     def list_commands(self, ctx: Any) -> list[str]:
         return list(self.commands)
 
+
+class _Root(_Group):
+    def __init__(self, **options: Any) -> None:
+        super().__init__([*_COMMANDS, *_UNGROUPED], _load_first_word, **options)
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Fit the help into 24 lines of 80 columns, and import no command for it."""
+        echo(
+            f"Usage: {ctx.command_path} COMMAND [--help] | --version | --install-completion\n{fill(self.help or '', 80)}\n"
+        )
+        for name, (summary, _) in _COMMANDS.items():
+            echo(f"  {name:<11}{summary}")
+
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        ctx.meta["quorate.statuses"] = statuses_of(args)
+        ctx.meta["quorate.statuses"] = statuses_of(args, _GROUPS)
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:
@@ -146,11 +177,11 @@ def options(
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)
     ] = False,
 ) -> None:
-    """Run, test and verify distributed systems."""
+    """One cluster for the whole state of a Python application: its tables, keys, cache, locks, jobs and workflows."""  # noqa: E501
 
 
 def main() -> None:
-    """Run the command line. On an error, print one sentence and exit with status 1 (2: may have happened)."""
+    """Run the command line. On an error, print one sentence and exit with 1 (2: wrong use, or may have happened)."""
     escape_unencodable()
     try:
         app()

@@ -103,8 +103,8 @@ def prove(access: Access, number: Annotated[int, typer.Argument(help="The record
 
 @app.command()
 def verify(
-    proof: Annotated[Path, typer.Argument(help="The output of 'quorate audit prove'.")],
-    members: Annotated[Path, typer.Option(help="The public keys, as printed by 'quorate keys'.")],
+    proof: Annotated[Path, typer.Argument(help="The output of 'quorate security audit prove'.")],
+    members: Annotated[Path, typer.Option(help="The public keys, as printed by 'quorate security keys'.")],
     cluster: Annotated[str, typer.Option(help="The name of the cluster.")] = "quorate",
 ) -> None:
     """Verify a proof without any network, and print its record. Exit status 1: it is not valid."""

@@ -171,7 +171,11 @@ def replace_member(
         raise typer.BadParameter("give the id, the peer address and the Redis address of the new node, or none of them")
     words = [str(word).encode() for word in ((old,) if new is None else (old, new, peer, redis))]
     successor, is_removed = access.ask(b"MEMBERS", b"REPLACE", *words, *[b"FORCE"] * force)
-    rest = "" if is_removed else f"; the cluster removes node {old} when its data has moved (see `quorate members`)"
+    rest = (
+        ""
+        if is_removed
+        else f"; the cluster removes node {old} when its data has moved (see `quorate cluster members`)"
+    )
     echo(f"node {successor} has replaced node {old}{rest}")
 
 

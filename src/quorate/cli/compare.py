@@ -11,7 +11,7 @@ from quorate.cli.console import Console
 
 
 class _Designs(TyperGroup):
-    """Treats arguments that are not subcommands as designs: `quorate compare raft leaderless:r=1,w=1`."""
+    """Treats arguments that are not subcommands as designs: `quorate lab compare raft leaderless:r=1,w=1`."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         if args and args[0] not in self.commands and args[0] not in {"--help", "-h"}:

@@ -25,7 +25,7 @@ _USER_LINE: Final = re.compile(r"[^:]+:\{SHA\}[A-Za-z0-9+/]{27}=")
 
 @dataclass(frozen=True)
 class Entrance:
-    """The options of `quorate gateway` with these names. Empty ones are off."""
+    """The options of `quorate mesh gateway` with these names. Empty ones are off."""
 
     tls: tuple[str, str] | None = None
     users: str = ""

@@ -56,7 +56,7 @@ def sim(
     span: Annotated[
         float, typer.Option(help="Simulated seconds of faults; 0: default of the level.", min=0, max=86_400)
     ] = 0.0,
-    bug: Annotated[str | None, typer.Option(help="Plant this bug; see 'quorate museum'.")] = None,
+    bug: Annotated[str | None, typer.Option(help="Plant this bug; see 'quorate lab museum'.")] = None,
     jobs: Annotated[int, typer.Option(help="Number of local processes; 0: one per core.", min=0)] = 0,
     on: Annotated[str, typer.Option(help=_ON_HELP)] = "local",
     results: Annotated[Path | None, typer.Option(help=_RESULTS_HELP)] = None,
@@ -169,7 +169,7 @@ def show(context: typer.Context) -> None:
 
 @museum.command()
 def run(
-    name: Annotated[str, typer.Argument(help="Name of the bug, from `quorate museum`.")],
+    name: Annotated[str, typer.Argument(help="Name of the bug, from `quorate lab museum`.")],
     seeds: Annotated[int, typer.Option(help="Maximum number of seeds to try.", min=1)] = 500,
 ) -> None:
     """Plant a bug, find it, and show the shortest failing schedule. Exit status 0 if it was found."""

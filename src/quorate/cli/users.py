@@ -1,4 +1,4 @@
-"""`quorate users` and `quorate trail`."""
+"""`quorate security users` and `quorate security trail`."""
 
 import secrets
 import sys
@@ -56,7 +56,7 @@ def set_user(
 def delete(name: str, access: Access) -> None:
     """Delete a user, and close its connections."""
     if not access.ask(b"ACL", b"DELUSER", name.encode()):
-        raise UsageError(f"there is no user {name!r}; see `quorate users list`")
+        raise UsageError(f"there is no user {name!r}; see `quorate security users list`")
     echo(f"user {name} is deleted")
 
 
@@ -80,7 +80,7 @@ def head(access: Access) -> None:
 def verify(
     directory: Annotated[Path, typer.Argument(help="A node's data directory, or a copy of its folder trail.")],
     key: Annotated[str, typer.Option("--trail-key", envvar="QUORATE_TRAIL_KEY", help="The node's access.trail_key.")],
-    head: Annotated[str, typer.Option(help="An earlier result of `quorate trail head` for this node.")] = "",
+    head: Annotated[str, typer.Option(help="An earlier result of `quorate security trail head` for this node.")] = "",
 ) -> None:
     """Check that no record was changed or removed (exit status 1: one was)."""
     from quorate.doors.access import verify_trail

@@ -6,7 +6,7 @@ Python, typer and rich all exit with 1 after an exception or a broken pipe. For 
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TextIO
@@ -22,9 +22,9 @@ class Statuses(NamedTuple):
     """How one command reports errors."""
 
     error: int = 3
-    # For a wrong command line. The usual 2 does not do where it means "unknown".
+    # For a wrong command line, and `UsageError`. The usual 2 does not do where it means "unknown".
     usage: int = 2
-    # Classes in `kernel.errors` that keep their own status: findings of the command, and "may have happened".
+    # Classes in `kernel.errors` that are an answer: findings of the command (1), and "may have happened" (2).
     kept: tuple[str, ...] = ()
 
 
@@ -59,11 +59,14 @@ COMMANDS: Final = {
     "snapshot join": _CHANGE,
     "backup merge": _CHANGE,
 }
+"""The commands, without the name of their group."""
 
 
-def statuses_of(arguments: Sequence[str]) -> Statuses | None:
+def statuses_of(arguments: Sequence[str], groups: Container[str]) -> Statuses | None:
     """Return the statuses of the command in a command line; None if its exit status is not a verdict."""
     words = [word for word in arguments if not word.startswith("-")]
+    if words and words[0] in groups:
+        del words[0]
     return COMMANDS.get(" ".join(words[:1])) or COMMANDS.get(" ".join(words[:2]))
 
 
@@ -87,8 +90,10 @@ def judging(statuses: Statuses) -> Iterator[None]:
         from quorate.kernel import errors
 
         if isinstance(cause, errors.QuorateError):
-            if not any(kind.__name__ in statuses.kept for kind in type(cause).__mro__):
-                cause.exit_status = statuses.error
+            if any(kind.__name__ in statuses.kept for kind in type(cause).__mro__):
+                cause.exit_status = 2 if isinstance(cause, errors.IndefiniteError) else 1
+            else:
+                cause.exit_status = statuses.usage if isinstance(cause, errors.UsageError) else statuses.error
             raise
         if isinstance(cause, SystemExit) and isinstance(cause.code, int) and cause.code > 128:
             raise  # a signal

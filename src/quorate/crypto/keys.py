@@ -83,7 +83,9 @@ class Ed25519Keys(Keys):
 def parse_key(text: str, name: str) -> bytes:
     """Return 32 bytes. The error does not show the text, which may be secret."""
     if not re.fullmatch("[0-9a-fA-F]{64}", text):
-        raise ConfigError(f"{name} must be 64 hexadecimal digits, got {len(text)} characters; see `quorate keys`")
+        raise ConfigError(
+            f"{name} must be 64 hexadecimal digits, got {len(text)} characters; see `quorate security keys`"
+        )
     return bytes.fromhex(text)
 
 

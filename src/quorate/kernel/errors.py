@@ -28,6 +28,7 @@ class UsageError(QuorateError):
     """Nothing was attempted: the call itself is wrong."""
 
     code = "USAGE"
+    exit_status = 2
 
 
 class ConfigError(UsageError):

@@ -20,7 +20,7 @@ _OTHERS: Final = (
     (0, b"REDIS0", "an RDB file, which `quorate import` reads"),
     (0, b"VALKEY0", "an RDB file, which `quorate import` reads"),
     (16, b"\xed\xda\x0c\xed", "a snapshot of etcd; restore it there, and import from etcd://host:port"),
-    (0, b"QRCH", "a snapshot of Quorate, which `quorate snapshot restore` reads"),
+    (0, b"QRCH", "a snapshot of Quorate, which `quorate cluster snapshot restore` reads"),
     (0, b"quorate backup ", "the export of a keyspace, which `quorate backup import` reads"),
     (0, b"PGDMP", "an archive of pg_dump"),
     (0, b"PAR1", "a Parquet file"),

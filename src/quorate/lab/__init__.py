@@ -3,16 +3,16 @@
 processes   server processes on this machine, their clocks, and the links between them
 systems     what a trial starts, asks and stops: Quorate and foreign systems, one file each
 load        operations, workers, the recorded history, and its statistics
-trials      `quorate trial`: a real cluster under load and faults
-bench       `quorate bench`: real clusters in comparison
-histories   `quorate check`: files of histories, and all checkers by name
-campaigns   `quorate sim`: many seeds of a simulated cluster
-museum      planted bugs; hunts searches for them (`quorate museum`)
-compare     `quorate compare`: replication designs under the same faults
+trials      `quorate lab trial`: a real cluster under load and faults
+bench       `quorate lab bench`: real clusters in comparison
+histories   `quorate lab check`: files of histories, and all checkers by name
+campaigns   `quorate lab sim`: many seeds of a simulated cluster
+museum      planted bugs; hunts searches for them (`quorate lab museum`)
+compare     `quorate lab compare`: replication designs under the same faults
 elections, membership, locks   experiments on leaders, on failure detection and on locks
 prove       `quorate prove`: a user's own code with a fault at every await
-explore     `quorate explore`: every state of a small scope
-show        `quorate show`: one mechanism, step by step
+explore     `quorate lab explore`: every state of a small scope
+show        `quorate lab show`: one mechanism, step by step
 maelstrom   nodes and tests that speak Maelstrom's protocol
 jobs        runs any of this on other processes and machines
 charts      pictures of results, as SVG and as text

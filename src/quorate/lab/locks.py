@@ -1,4 +1,4 @@
-"""`quorate compare locks`: five locks protect a counter in an outside resource, under the same faults.
+"""`quorate lab compare locks`: five locks protect a counter in an outside resource, under the same faults.
 
 Quorate's lock is the real one. The others model their documented rules for granting, renewing and ending a lock.
 ZooKeeper, Consul and the database are single servers that never lose data, and their clients poll instead of watching.

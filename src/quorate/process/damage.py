@@ -102,7 +102,9 @@ class DamagedDirectory:
             if not self._config.listen.peer:  # an application must not hang in `quorate.open`
                 raise ForeignData(f"{self._directory} is in use by another process; stop that process first")
             if not is_reported:
-                log.warning("waiting for `quorate doctor` or `quorate backup`, which is reading %s", self._directory)
+                log.warning(
+                    "waiting for `quorate cluster doctor` or `quorate backup`, which is reading %s", self._directory
+                )
             is_reported = True
             await asyncio.sleep(0.1)
         return lock

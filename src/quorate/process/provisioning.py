@@ -109,8 +109,11 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     _write_node(directory, config, host)
     _write_env(directory, config)
     if replaced and peer not in others.values() and config.get("replication", {}).get("by", "raft") == "raft":
-        return node, [f"quorate members replace {old} {node} {peer} {redis}" for old in replaced]
-    return node, [*(f"quorate members remove {old}" for old in replaced), f"quorate members add {node} {peer} {redis}"]
+        return node, [f"quorate cluster members replace {old} {node} {peer} {redis}" for old in replaced]
+    return node, [
+        *(f"quorate cluster members remove {old}" for old in replaced),
+        f"quorate cluster members add {node} {peer} {redis}",
+    ]
 
 
 def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:

@@ -143,5 +143,5 @@ def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
     except (FileNotFoundError, ValueError, TypeError):
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise UsageError(f"{path} is missing or not a key of `quorate certs`; use an empty directory")
+        raise UsageError(f"{path} is missing or not a key of `quorate security certs`; use an empty directory")
     return key

@@ -157,7 +157,7 @@ class Founding:
             return None if self._context.has_caught_up() else "this node is getting its data back from its peers"
         if self._context.config.join:
             may_be_edge = any(one.is_multi_leader for one in self._context.config.keyspaces.values())
-            return None if may_be_edge else "it has not been added yet; run `quorate members add`"
+            return None if may_be_edge else "it has not been added yet; run `quorate cluster members add`"
         if self._why_not_new:
             return self._why_not_new
         awaited = self._missing_founders() or [min(self._context.config.founders)]

@@ -105,7 +105,7 @@ def _why_no_leader(members: Members) -> str:
     if _is_edge(members):
         return "it is an edge node, or has not been added yet; ask a member"
     if not configuration.voters:
-        return "it has not been added yet; run `quorate members add`"
+        return "it has not been added yet; run `quorate cluster members add`"
     if links.refused_by:
         return f"nodes {sorted(links.refused_by)} refuse it, as after a lost disk; its log has the reason"
     if configuration.view is not None and 2 * len(reachable) > len(configuration.voters):

@@ -35,7 +35,7 @@ STEPS = {name: text.split("```")[1].splitlines()[1:] for name, text in SECTIONS.
 SHORTER = {r"for: \w+": "for: 0s", r"\[15m\]": "[20s]", r"\[\d+[mhd]\]": "[6s]", r"86400\)": "1)", "> 10000": "> 20"}
 SHORTER |= {r"> (26|9 \* 24) \* 3600": "> 30", " offset 9d": ""}
 # They report a problem with status 1.
-CHECKS = ("quorate status", "quorate reload")
+CHECKS = ("quorate status", "quorate cluster reload")
 
 
 class Site:
@@ -123,7 +123,7 @@ def drilled(kind, numbers, pattern, site):
 
 
 def killed(numbers, pattern, site):
-    site.shell("quorate transfer-leader 1")
+    site.shell("quorate cluster transfer-leader 1")
     for number in numbers:
         site.nodes[number].end(signal.SIGKILL)
     yield pattern
@@ -261,7 +261,7 @@ INCIDENTS = {
     "ClockWrong": wrong_clock,
     "MixedVersions": other_version,
     "ReloadFailed": misconfigured,
-    "CertificateExpiring": partial(commanded, "quorate certs node-1 --renew --days 3", "3 certificates"),
+    "CertificateExpiring": partial(commanded, "quorate security certs node-1 --renew --days 3", "3 certificates"),
     "BackupStale": partial(commanded, "quorate backup create $BACKUPS", "backup"),
     "RestoreUntested": partial(commanded, "quorate backup create $BACKUPS", "backup"),
     "NoLeader": partial(drilled, "isolate", [2, 3], r"cannot reach a majority.*2\(away\) 3\(away\)"),

@@ -1,4 +1,4 @@
-"""Transcripts of explored runs: `quorate explore NAME --transcript FILE` wrote them, and they say what happens still.
+"""Transcripts of explored runs: `quorate lab explore NAME --transcript FILE` wrote them, and they say what happens still.
 
 A counterexample that is kept here stays a test after its bug is mended: its answers change, once, and never again.
 """

@@ -46,7 +46,7 @@ def test_an_added_node_inherits_settings_and_replaces_the_node_on_its_host(tmp_p
     newest = tmp_path / "node-3.toml"
     text = newest.read_text().replace("0.0.0.0:7180", "127.0.0.1:80").replace("0.0.0.0:7100", "10.0.0.3:7100")
     newest.write_text(text + '[keyspaces.x]\nprefix = "😀\\""\nreplication.by = "leaderless"')
-    assert "remove 2\n  quorate members add 4 b:7100 b:6380\n" in quorate("init", tmp_path, "--add", "b").output
+    assert "remove 2\n  quorate cluster members add 4 b:7100 b:6380\n" in quorate("init", tmp_path, "--add", "b").output
     first, old, new = (load_config(tmp_path / f"node-{node}.toml") for node in (1, 3, 4))
     assert first.founders == old.founders == (1, 2, 3)
     assert (new.join, new.cluster, new.keyspaces) == (True, first.cluster, old.keyspaces)
@@ -110,7 +110,7 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
                 assert quorate("health", url, "--check", "live", "--wait", 120).exit_code == 0
                 unready = quorate("health", url, "--check", "ready")
                 assert (unready.exit_code, "no leader" in unready.output) == (1, True)
-                script = '. "$0/env" && "$1" -m quorate reload --at "${QUORATE_AT%%,*}"'
+                script = '. "$0/env" && "$1" -m quorate cluster reload --at "${QUORATE_AT%%,*}"'
                 assert b"changed nothing" in subprocess.check_output(["sh", "-c", script, directory, sys.executable])
                 assert [systemd.recv(99) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
             finally:

@@ -1,4 +1,4 @@
-"""The options of `quorate gateway`, and how it reads Envoy's log."""
+"""The options of `quorate mesh gateway`, and how it reads Envoy's log."""
 
 import pytest
 from typer.testing import CliRunner

@@ -20,8 +20,9 @@ def commands() -> list[tuple[str, ...]]:
 
     def walk(group: Any, path: tuple[str, ...]) -> None:
         for name, command in sorted(getattr(group, "commands", {}).items()):
-            found.append((*path, name))
-            walk(command, (*path, name))
+            if path or not command.hidden:
+                found.append((*path, name))
+                walk(command, (*path, name))
 
     walk(typer.main.get_command(app), ())
     return found
@@ -44,48 +45,59 @@ def test_every_command_and_option_has_help(path: tuple[str, ...]) -> None:
             assert parameter.help, f"{path}: {parameter.name} has no help"
 
 
+def test_the_first_help_fits_on_one_screen_and_says_what_the_readme_says() -> None:
+    lines = RUNNER.invoke(app, ["--help"]).output.splitlines()
+    listed = [line.split()[0] for line in lines if line.startswith("  ")]
+    assert len(lines) < 24
+    assert listed[0] == "up"
+    assert sorted(listed) == [path[0] for path in commands() if len(path) == 1]
+    assert " ".join(lines[1:3]) in (Path(__file__).parents[3] / "README.md").read_text("utf-8").replace("**", "")
+
+
 def test_all_documented_commands_exist() -> None:
     names = {" ".join(path) for path in commands()}
     assert names >= {
         "up",
         "serve",
         "status",
-        "members",
-        "members add",
-        "members remove",
-        "transfer-leader",
-        "snapshot save",
-        "snapshot restore",
-        "snapshot join",
-        "doctor",
-        "repair",
-        "certs",
-        "trial",
-        "check",
+        "cluster members",
+        "cluster members add",
+        "cluster members remove",
+        "cluster transfer-leader",
+        "cluster snapshot save",
+        "cluster snapshot restore",
+        "cluster snapshot join",
+        "cluster doctor",
+        "cluster repair",
+        "security certs",
+        "lab trial",
+        "lab check",
     }
 
 
 @pytest.mark.parametrize(
     ("args", "sentence", "status"),
     [
-        (["status", "--at", "nowhere"], "config: url: 'nowhere' is not host:port", 3),
-        (["doctor", "/nowhere/at/all"], "usage: /nowhere/at/all is not a node's data directory", 3),
+        (["status", "--at", "nowhere"], "config: url: 'nowhere' is not host:port", 2),
+        (["doctor", "/nowhere/at/all"], "usage: /nowhere/at/all is not a node's data directory", 2),
         (["snapshot", "restore", "/nowhere"], "Missing option '--config'", 2),
         (["serve"], "Missing option '--config'", 2),
         (["up", "--nodes", "10"], "Invalid value for '--nodes'", 2),
-        (["doctor", "/nowhere[at]all"], "usage: /nowhere[at]all is not a node's data directory", 3),
-        (["certs", "../a"], "usage: '../a' is not a valid certificate name", 1),
-        (["bench", "--clients", "x"], "usage: --clients: expected numbers above 0 separated by commas, got 'x'", 1),
-        (["bench", "--kinds", "x"], "usage: unknown kind of load 'x' (known: write, read)", 1),
-        (["compare", "raft", "--jitter", "inf"], "usage: latency and jitter must be between 0 and 10,000 ms", 1),
-        (["compare", "raft", "--real", "--on", "local:2"], "usage: --real runs on processes of this machine", 1),
-        (["compare", "membership", "--profile", "x"], "usage: unknown profile 'x' (known: local, lan, wan)", 1),
-        (["placement", "compare", "--nodes", "3", "--replicas", "5"], "usage: 5 copies of each key need 5 nodes", 1),
-        (["placement", "compare", "--svg", "/nowhere/x"], "usage: cannot write to /nowhere/x", 1),
+        (["doctor", "/nowhere[at]all"], "usage: /nowhere[at]all is not a node's data directory", 2),
+        (["certs", "../a"], "usage: '../a' is not a valid certificate name", 2),
+        (["bench", "--clients", "x"], "usage: --clients: expected numbers above 0 separated by commas, got 'x'", 2),
+        (["bench", "--kinds", "x"], "usage: unknown kind of load 'x' (known: write, read)", 2),
+        (["compare", "raft", "--jitter", "inf"], "usage: latency and jitter must be between 0 and 10,000 ms", 2),
+        (["compare", "raft", "--real", "--on", "local:2"], "usage: --real runs on processes of this machine", 2),
+        (["compare", "membership", "--profile", "x"], "usage: unknown profile 'x' (known: local, lan, wan)", 2),
+        (["placement", "compare", "--nodes", "3", "--replicas", "5"], "usage: 5 copies of each key need 5 nodes", 2),
+        (["placement", "compare", "--svg", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
         (["explore", "2pc", "--html", "/nowhere/x"], "usage: cannot write to /nowhere/x", 3),
-        (["sim", "--seed", "1", "--save", "/nowhere/x"], "usage: cannot write to /nowhere/x", 4),
+        (["sim", "--seed", "1", "--save", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
         (["trial", "--fault-duration", "-1"], "Invalid value for '--fault-duration'", 3),
         (["trial", "--rate", "nan"], "usage: a trial needs at least one worker, one key and a rate above 0", 3),
+        (["lab", "trial", "--rate", "nan"], "usage: a trial needs at least one worker", 3),
+        (["lab", "nonsense"], "No such command 'nonsense'", 2),
         (["nonsense"], "No such command 'nonsense'", 2),
         (["transfer-leader", "x"], "Invalid value for 'node'", 2),
     ],

@@ -1,4 +1,4 @@
-"""`quorate keyspaces check` shows the declared keyspaces, and why any are refused."""
+"""`quorate cluster keyspaces check` shows the declared keyspaces, and why any are refused."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""`quorate check`: every model by name, every input and output format, and one clear error for bad input."""
+"""`quorate lab check`: every model by name, every input and output format, and one clear error for bad input."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""`quorate check` without a model: what it detects, Elle's options, and its page."""
+"""`quorate lab check` without a model: what it detects, Elle's options, and its page."""
 
 import random
 

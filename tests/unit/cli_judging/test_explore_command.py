@@ -1,4 +1,4 @@
-"""`quorate explore`: published counts, shortest counterexamples, and a file to go on from."""
+"""`quorate lab explore`: published counts, shortest counterexamples, and a file to go on from."""
 
 import io
 

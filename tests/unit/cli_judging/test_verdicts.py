@@ -15,7 +15,8 @@ import typer
 
 from quorate.check.history import DEPTH_MAX
 from quorate.cli import app, main
-from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE
+from quorate.cli.app import _GROUPS
+from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE, statuses_of
 from quorate.kernel.errors import Corrupt, DiskError, UsageError
 from quorate.lab.campaigns.campaign import CampaignResult
 from quorate.process import maintenance
@@ -81,12 +82,13 @@ def test_every_command_that_documents_a_verdict_is_guarded(tree):
     # Comparisons exit with 3 for their verdict.
     documented = [name for name, one in tree.items() if re.search(r"(?i)exit\s+status", one.help or "")]
     assert len(documented) > 10
-    assert [name for name in documented if name not in COMMANDS and not name.startswith("compare")] == []
+    assert [name for name in documented if not statuses_of(name.split(), _GROUPS) and "compare" not in name] == []
 
 
 @pytest.mark.parametrize("name", CHECKERS)
 def test_a_wrong_option_does_not_look_like_the_verdict_unknown(name, quorate):
     assert quorate(*name.split(), "--absent")[0] == 3
+    assert name == "prove" or quorate("lab", *name.split(), "--absent")[0] == 3
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -96,7 +98,7 @@ def test_a_mistake_of_the_user_is_not_a_verdict(name, tree, quorate, monkeypatch
 
     monkeypatch.setattr(tree[name], "params", [])
     monkeypatch.setattr(tree[name], "callback", fail)
-    assert quorate(*name.split()) == (4 if name == "sim" else 3, "usage: wrong\n")
+    assert quorate(*name.split()) == (3 if name in CHECKERS else 2, "usage: wrong\n")
 
 
 def test_a_missing_file_is_an_error_and_a_bad_one_is_a_finding(quorate, tmp_path):
@@ -113,7 +115,7 @@ def test_a_missing_file_is_an_error_and_a_bad_one_is_a_finding(quorate, tmp_path
         ["backup", "verify"],
         ["trail", "verify", "--trail-key", "k"],
     ):
-        assert quorate(*command, absent)[0] == 3, command
+        assert quorate(*command, absent)[0] == (3 if " ".join(command) in CHECKERS else 2), command
     assert quorate("audit", "verify", bad, "--members", members)[0] == 1
     assert quorate("keyspaces", "check", bad)[0] == 1
 

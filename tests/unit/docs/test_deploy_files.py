@@ -30,7 +30,9 @@ def files(tmp_path_factory):
 def test_commands_variables_and_versions_are_current(files):
     text = re.sub(r"(?m)^#.*", "", "\n".join(files.values()))
     lines = re.findall(r"(?:bin/|'|&& |\|\| )quorate ([a-z].*?)(?= &&|['\"]\]|\n)", text)
-    lines += [line.replace(",", "") for line in re.findall(r'\[(?:"quorate", )?("?(?:serve|health).*)\]', text)]
+    lines += [
+        line.replace(",", "") for line in re.findall(r'\[(?:"quorate", )?("?(?:serve|cluster\W+health).*)\]', text)
+    ]
     assert len(lines) == 5
     variables = {parameter.envvar for parameter in typer.main.get_command(app).commands["sql"].params}
     for line in lines:

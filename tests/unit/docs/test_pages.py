@@ -11,6 +11,7 @@ import typer
 
 import quorate
 from quorate.cli import app
+from quorate.cli.app import _GROUPS
 from quorate.client import SessionForgotten
 from quorate.kernel import errors
 
@@ -139,12 +140,14 @@ def test_nothing_suggests_installing_quorate_from_an_index(site: dict[str, Any])
 def test_every_command_that_a_page_shows_exists(site: dict[str, Any]) -> None:
     """`quorate word` in quotes or behind a prompt is a command of the command line."""
     known = typer.main.get_command(app).commands  # type: ignore[attr-defined]
-    shown = re.compile(r"(?:`|^\$ )quorate ([a-z][a-z-]*)", re.MULTILINE)
+    shown = re.compile(r"(?:`|^\$ )quorate ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?", re.MULTILINE)
     found = [
-        f"{page.relative_to(ROOT)}: quorate {name}"
+        f"{page.relative_to(ROOT)}: quorate {name} {member}"
         for page in site["pages"]()
-        for name in shown.findall(page.read_text(encoding="utf-8"))
+        for name, member in shown.findall(page.read_text(encoding="utf-8"))
         if name not in known
+        or (known[name].hidden and page.name not in ("CHANGELOG.md", "deprecated.md"))
+        or (member and name in _GROUPS and member not in _GROUPS[name])
     ]
     assert found == []
 

@@ -1,4 +1,4 @@
-"""`quorate show`. The output of each demonstration is checked in test_tour.py."""
+"""`quorate lab show`. The output of each demonstration is checked in test_tour.py."""
 
 import pytest
 from typer.testing import CliRunner

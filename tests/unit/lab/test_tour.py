@@ -1,4 +1,4 @@
-"""`quorate tour`: every command runs once, and must show the textbook's figures."""
+"""`quorate lab tour`: every command runs once, and must show the textbook's figures."""
 
 import io
 import re
@@ -167,7 +167,7 @@ def test_the_topics_are_complete():
     assert len(set(names)) == len(names)
     commands = {topic.command for topic in TOPICS.values()}
     assert {TOPICS[name].command for name in FIGURES} == commands
-    assert {command.split()[1] for command in commands} >= set(DEMONSTRATIONS)
+    assert {command.removeprefix("lab ").split()[1] for command in commands} >= set(DEMONSTRATIONS)
     assert [bool(topic.cure) for topic in CHAPTERS["fallacies"].topics.values()] == [True] * 8
     for topic in TOPICS.values():
         assert bool(topic.used) != bool(topic.similar)
@@ -181,8 +181,8 @@ def test_an_architecture_contains_its_fault(name, seeds):
     pattern, count = EFFECTS[name]
     for seed in seeds:
         output = demonstrate(name, str(seed))
-        assert shows(name, output), f"quorate show {name} {seed}\n{output}"
-        assert len(re.findall(pattern, output)) == count, f"quorate show {name} {seed}\n{output}"
+        assert shows(name, output), f"quorate lab show {name} {seed}\n{output}"
+        assert len(re.findall(pattern, output)) == count, f"quorate lab show {name} {seed}\n{output}"
 
 
 @pytest.mark.parametrize(("typed", "count"), [("\n\nq\n\n", 3), ("\n", 2), ("\n" * 7, 8)])

@@ -1,4 +1,4 @@
-"""`quorate doctor` finds encryption below a directory, in copies of the layout of /proc and /sys."""
+"""`quorate cluster doctor` finds encryption below a directory, in copies of the layout of /proc and /sys."""
 
 import pytest
 

@@ -79,7 +79,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def command(self) -> str:
         """The shell command that replays this run."""
-        parts = [f"quorate sim --seed {self.seed} --level {self.level}"]
+        parts = [f"quorate lab sim --seed {self.seed} --level {self.level}"]
         if self.design != "raft":
             parts.append(f"--design {shlex.quote(self.design)}")
         if self.node_count:

@@ -233,7 +233,7 @@ def run_here(
 def command_of(options: CompareOptions) -> str:
     """Return the shell command that repeats a comparison."""
     plain = CompareOptions(designs=())
-    parts = ["quorate compare", *[design_text(design) for design in options.parsed()]]
+    parts = ["quorate lab compare", *[design_text(design) for design in options.parsed()]]
     parts += ["--real"] if options.is_real else []
     if options.scenarios != plain.scenarios:
         parts.append(f"--faults {','.join(options.scenarios)}")

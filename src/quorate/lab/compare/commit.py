@@ -1,4 +1,4 @@
-"""`quorate compare commit`: the cost of one transaction with two participants, predicted and measured.
+"""`quorate lab compare commit`: the cost of one transaction with two participants, predicted and measured.
 
 Links and disks have fixed delays. The numbers of round trips and forced writes that a commit waits for are measured by
 making one of the two slower, so the same method works for a machine and for whole servers.

@@ -1,4 +1,4 @@
-"""`quorate compare isolation`: what each level allows and costs, predicted and measured on simulated servers."""
+"""`quorate lab compare isolation`: what each level allows and costs, predicted and measured on simulated servers."""
 
 import asyncio
 import contextlib

@@ -50,7 +50,7 @@ def run_real(plan: RunPlan) -> RunResult:
     check_fits(plan.design, plan.node_count)
     if plan.fault.skewed:
         raise errors.UsageError(
-            "the fault skew is available only in simulation; for real processes use `quorate trial`"
+            "the fault skew is available only in simulation; for real processes use `quorate lab trial`"
         )
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(_Real(plan).run())

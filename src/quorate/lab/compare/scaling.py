@@ -1,4 +1,4 @@
-"""`quorate compare scaling`: the throughput of transfers by the number of nodes, next to Amdahl's law.
+"""`quorate lab compare scaling`: the throughput of transfers by the number of nodes, next to Amdahl's law.
 
 The production servers run in the simulator, each with a core of its own: a node is busy for the processor time that its
 callbacks take on this machine, and for the measured cost of each packet that it sends. Clients cost nothing.

@@ -7,7 +7,7 @@ A new machine is one function in a file of this package:
         system = x.Cluster(make, scope_of(options, timers=(("gossip", campaigns(options)),)), ignore=("now", "config"))
         return Explorable(system, (x.always("…", …),))
 
-`states` is the number that `quorate explore gossip` reports; `tests/exhaustive` asserts it.
+`states` is the number that `quorate lab explore gossip` reports; `tests/exhaustive` asserts it.
 """
 
 from collections.abc import Callable

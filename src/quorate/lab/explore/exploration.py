@@ -1,4 +1,4 @@
-"""`quorate explore`: run a search or random walks, print the result, and draw counterexamples."""
+"""`quorate lab explore`: run a search or random walks, print the result, and draw counterexamples."""
 
 from pathlib import Path
 from typing import Any
@@ -101,7 +101,7 @@ def _show_example(
     if options.transcript is not None:
         path = _numbered(options.transcript, number)
         path.write_text(write_transcript(options, example, comment=title), "utf-8")
-        console.print(f"written to {path}: quorate explore --replay {path}", highlight=False, soft_wrap=True)
+        console.print(f"written to {path}: quorate lab explore --replay {path}", highlight=False, soft_wrap=True)
     if options.is_simulated:
         say_simulated(made, example, console)
 

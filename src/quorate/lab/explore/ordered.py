@@ -86,7 +86,7 @@ def machine_with(bug: str, kind: type[Replicator]) -> type[Replicator]:
     """Return the subclass of a machine that has a bug of the museum; without a bug, the machine."""
     found: type[Replicator] | None = dict(bug_named(bug).plants).get(kind) if bug else kind
     if found is None:
-        raise errors.UsageError(f"--bug {bug} is not a bug of {kind.__name__}; `quorate museum` lists all bugs")
+        raise errors.UsageError(f"--bug {bug} is not a bug of {kind.__name__}; `quorate lab museum` lists all bugs")
     return found
 
 

@@ -1,4 +1,4 @@
-"""The `quorate museum` command: lists the bugs, catches one, and writes the table of measurements."""
+"""The `quorate lab museum` command: lists the bugs, catches one, and writes the table of measurements."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ def print_exhibits(console: Console) -> None:
     for bug in BUGS.values():
         table.add_row(bug.name, bug.layer, bug.level, ", ".join(bug.caught_by))
     console.print(table)
-    console.print(f"{len(BUGS)} bugs. quorate museum run NAME plants one and catches it.", highlight=False)
+    console.print(f"{len(BUGS)} bugs. quorate lab museum run NAME plants one and catches it.", highlight=False)
 
 
 def show_exhibit(name: str, console: Console, *, seed_count_max: int) -> int:

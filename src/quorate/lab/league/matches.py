@@ -86,8 +86,9 @@ def run_league(names: Sequence[str], output: Path, *, seed: int, fault_s: float,
 
 def _play(options: TrialOptions) -> Match:
     command = (
-        f"quorate trial --system {options.system} --workload {options.workload} --nodes {options.node_count} --acts 1 "
-        f"--workers {options.worker_count} --rate {options.rate_per_second:g} --duration {options.duration / SECOND:g} "
+        f"quorate lab trial --system {options.system} --workload {options.workload} --nodes {options.node_count} "
+        f"--acts 1 --workers {options.worker_count} --rate {options.rate_per_second:g} "
+        f"--duration {options.duration / SECOND:g} "
         f"--faults {','.join(FAULTS)} --fault-duration {options.fault_duration / SECOND:g} --seed {options.seed}"
     )
     known = (options.system, options.workload, ENTRANTS[options.system].version(), command)

@@ -101,7 +101,7 @@ class _AnyShare(Subset):
         return True
 
 
-# These two need an adversary that controls every delivery, so `quorate show coin-attack` runs them, not a campaign.
+# These two need an adversary that controls every delivery, so `quorate lab show coin-attack` runs them, not a campaign.
 
 
 class WithoutConf(Agreement):

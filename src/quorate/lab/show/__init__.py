@@ -1,4 +1,4 @@
-"""`quorate show`: deterministic demonstrations of one mechanism each, step by step.
+"""`quorate lab show`: deterministic demonstrations of one mechanism each, step by step.
 
 A demonstration is a function that yields text. Its parameters are optional words of the command line.
 """

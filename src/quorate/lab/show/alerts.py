@@ -53,7 +53,7 @@ def burn_rate(objective: str = "99.9", rules: str = "") -> Iterator[str]:
         raise UsageError(f"the objective must be a percentage between 0 and 100, got {objective!r}")
     alerts = [alert for alert in _read_alerts(rules).values() if _RATIO in alert.get("expr", "")]
     if not alerts:
-        raise UsageError(f"{rules} has no alert on {_RATIO}…; start from the alerts.yml of `quorate files`")
+        raise UsageError(f"{rules} has no alert on {_RATIO}…; start from the alerts.yml of `quorate cluster files`")
     budget, rows = 1 - float(objective) / 100, []
     for share in (1, 0.02, 0.008, 0.002, 0.0005):
         fired = []

@@ -36,7 +36,7 @@ def _article(name: str, topic: Topic, output: str, pictures: dict[str, str]) -> 
     for text in sorted(pictures, key=len, reverse=True):
         figure = figure.replace(escape(text), f"</pre>{pictures[text]}<pre>")
     remarks = "".join(f"<dt>{label}</dt><dd>{_prose(text)}</dd>" for label, text in topic.remarks.items())
-    verb, subject, *_ = topic.command.split()
+    verb, subject, *_ = topic.command.removeprefix("lab ").split()
     code = (
         f"<details><summary>Code</summary><pre>{escape(source_of(subject))}</pre></details>" if verb == "show" else ""
     )

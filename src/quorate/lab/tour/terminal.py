@@ -17,7 +17,7 @@ def print_contents(chapters: dict[str, Chapter], console: Console) -> None:
     for name, chapter in chapters.items():
         grid.add_row(name, Text.assemble((chapter.title, "bold"), "\n", ", ".join(chapter.topics)))
     console.print(grid)
-    console.print("\nStart with `quorate tour all`, or name a chapter or a topic. `--html FILE` writes a page.")
+    console.print("\nStart with `quorate lab tour all`, or name a chapter or a topic. `--html FILE` writes a page.")
 
 
 def walk(chapters: dict[str, Chapter], runner: Runner, console: Console, *, is_interactive: bool) -> None:

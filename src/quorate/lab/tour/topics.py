@@ -57,7 +57,7 @@ def select(name: str) -> dict[str, Chapter]:
         choices |= {word: {key: Chapter(chapter.title, {word: topic})} for word, topic in chapter.topics.items()}
     if name.lower() not in choices:
         hint = "".join(f"did you mean {word!r}? " for word in difflib.get_close_matches(name.lower(), choices, 1))
-        raise UsageError(f"the tour has no chapter or topic {name!r}; {hint}`quorate tour` lists all")
+        raise UsageError(f"the tour has no chapter or topic {name!r}; {hint}`quorate lab tour` lists all")
     return choices[name.lower()]
 
 

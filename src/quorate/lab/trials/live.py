@@ -88,5 +88,5 @@ class Display(Live):
         table.add_row("faults", Text(line, style="red"))
         progress = ProgressBar(total=total_s, completed=min(now_ns / SECOND, total_s))
         return Panel(
-            Group(table, progress), title=Text(f"quorate trial: {self._nemesis.system_name}"), border_style="cyan"
+            Group(table, progress), title=Text(f"quorate lab trial: {self._nemesis.system_name}"), border_style="cyan"
         )

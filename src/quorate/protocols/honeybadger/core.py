@@ -42,7 +42,9 @@ class HoneyBadger(Ledger):
             needed_count = tolerated_by(len(self.members)) + 1
             self._key = threshold.deal(threshold.SimulatedGroup(), self.members, needed_count, b"")[self.node]
         elif settings.keys.shared is None:
-            raise ConfigError("honeybadger needs signing.share and signing.shares; `quorate keys deal` makes them")
+            raise ConfigError(
+                "honeybadger needs signing.share and signing.shares; `quorate security keys deal` makes them"
+            )
         else:
             self._key = settings.keys.shared
         self.instances: dict[int, Instance] = {}

@@ -121,7 +121,8 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     database: int | None = None
     # Only keys with this prefix belong to the keyspace. In Python, keys are given without it.
     prefix: str = ""
-    # For ranges with a prefix or database: the keys stay in the default keyspace until `quorate move keys` moves them.
+    # For ranges with a prefix or database: the keys stay in the default keyspace until
+    # `quorate cluster move keys` moves them.
     move_in: bool = False
     # false: writes are answered before they are executed, and the client is not informed if they are lost.
     acknowledge: bool = True

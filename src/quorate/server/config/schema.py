@@ -204,7 +204,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     replication: dict[str, int | str] = {}
     # Serve an audit log that tolerates Byzantine members, and nothing else. Needs pbft or honeybadger.
     audit: bool = False
-    # Password that clients must send with AUTH, or its hash from `quorate users hash`; "" for none.
+    # Password that clients must send with AUTH, or its hash from `quorate security users hash`; "" for none.
     password: str = ""
     # Password of the user `admin`, or its hash; the same on all nodes. This user may do everything, including changes
     # of members and users (AUTH admin PASSWORD). "": there is no such user.

@@ -17,7 +17,7 @@ AUDIT_GROUP: Final = GroupId(2000)
 
 
 class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[signing]: hexadecimal keys from `quorate keys`, for protocols that tolerate Byzantine nodes."""
+    """[signing]: hexadecimal keys from `quorate security keys`, for protocols that tolerate Byzantine nodes."""
 
     # This node's private key. Only the node's user should be able to read the file.
     secret: str = ""
@@ -60,7 +60,8 @@ class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
         if tuple(sorted(self.public)) != members:
             raise ConfigError(
-                f"signing.public needs the keys of nodes {list(members)}, got {sorted(self.public)}; see `quorate keys`"
+                f"signing.public needs the keys of nodes {list(members)}, got {sorted(self.public)}; "
+                "see `quorate security keys`"
             )
         keys = Ed25519Keys(log, self.public, self.secret)
         if public_key_of(self.secret) != self.public[node].lower():
@@ -69,6 +70,8 @@ class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             group, points = threshold.Ed25519Group(), parse_points(self.shares, "signing.shares")
             share = int.from_bytes(parse_key(self.share, "signing.share")) % group.ORDER
             if tuple(points) != members or not share or threshold.public_value(group, share) != points[node]:
-                raise ConfigError("signing.share and signing.shares must be this node's output of `quorate keys deal`")
+                raise ConfigError(
+                    "signing.share and signing.shares must be this node's output of `quorate security keys deal`"
+                )
             keys.shared = threshold.ThresholdKey(group, points, share)
         return keys

@@ -66,7 +66,7 @@ class Admissions:
     async def _admit(self, node: NodeId) -> None:
         members, context = self._members, self._context
         if members.first.state.format < FOUNDING_FORMAT:
-            raise Refused("the upgrade is not finalized; use `quorate members replace`")
+            raise Refused("the upgrade is not finalized; use `quorate cluster members replace`")
         async with self._deciding:
             working = await members.working()
             table, version = self._read()

@@ -37,7 +37,7 @@ log = logging.getLogger("quorate.routing")
 _KEY_BYTES_MAX: Final = 500
 _WHY_WAITING: Final = (
     "keyspaces.{0}: its keys are still in the default keyspace; use them with their prefix, or run "
-    "`quorate move keys {0}`"
+    "`quorate cluster move keys {0}`"
 )
 
 

@@ -95,7 +95,8 @@ class RoutingRecord(msgspec.Struct, frozen=True):
     hiding: list[str] = []
     # The groups with keys that an earlier release already ran without; each start warns about them.
     undeclared: list[GroupId] = []
-    # Only in an embedded store, whose declarations are in no file: those of its last run, for `quorate move store`.
+    # Only in an embedded store, whose declarations are in no file: those of its last run, for
+    # `quorate cluster move store`.
     tables: dict[str, Any] | None = None
     format: int = _RECORD_FORMAT
 

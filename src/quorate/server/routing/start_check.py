@@ -121,13 +121,15 @@ class _StartCheck:
     def _check_change(self, name: str, old: Route | None, new: Route | None) -> None:
         change = f"declaring it as {new}" if old is None else f"changing it from {old} to {new}"
         is_new_in_ranges = old is None and new is not None and new.kind == "ranges"
-        advice = f". To move them into it, add move_in = true and run `quorate move keys {name}`" * is_new_in_ranges
+        advice = (
+            f". To move them into it, add move_in = true and run `quorate cluster move keys {name}`" * is_new_in_ranges
+        )
         for claim in dict.fromkeys(claims_to_vacate(old, new)):
             self._refuse(name, change, self._stored.in_default(claim), advice)
         if is_new_in_ranges and (move := self._stored.move_into(name)) and not move.has_moved and not move.is_cancelled:
             self._problems.append(
                 f"keyspaces.{name}: it may hold an outdated copy from an unfinished move. Start with move_in = true, "
-                f"and run `quorate move keys {name}`, with --cancel to delete the copy"
+                f"and run `quorate cluster move keys {name}`, with --cancel to delete the copy"
             )
         if old is None or not old.has_part:
             return

@@ -115,7 +115,9 @@ class User:
 
     def _change_password(self, digest: str, *, is_added: bool) -> None:
         if not _HASH.fullmatch(digest):
-            raise Refused("The password hash must come from `quorate users hash`, or be SHA-256 in lowercase hex")
+            raise Refused(
+                "The password hash must come from `quorate security users hash`, or be SHA-256 in lowercase hex"
+            )
         if not is_added and digest not in self.hashes:
             raise Refused("The password you are trying to remove from the user does not exist")
         self.hashes = [old for old in self.hashes if old not in (digest, NO_PASSWORD)] + [digest] * is_added

@@ -1,4 +1,4 @@
-"""`quorate placement compare`: every placement in a table and two charts."""
+"""`quorate lab placement compare`: every placement in a table and two charts."""
 
 import inspect
 import sys

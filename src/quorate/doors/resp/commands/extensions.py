@@ -246,7 +246,7 @@ def _absorb(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"ABSORB", args[1:])
 
 
-@_declare_admin("QUORATE.MOVE", -3, "Starts, cancels or reports a move into ranges, for `quorate move keys`.")
+@_declare_admin("QUORATE.MOVE", -3, "Starts, cancels or reports a move into ranges, for `quorate cluster move keys`.")
 def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     if len(args) > 4 or (len(args) == 4 and _number(args[3], 0) is None):
         return ReplyError("ERR", "QUORATE.MOVE keyspace START | FORCE | CANCEL | STATUS [first]")

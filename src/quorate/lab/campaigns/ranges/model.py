@@ -58,7 +58,7 @@ SCOPES: Final = {
     "history": Scope("a deletion is collected around a split and a merge", 648,
                      (_commit(1, "c", deletes=True), _commit(2, "c", reads="c")), ("collect 2", "split 2", "freeze 2")),
 }  # fmt: skip
-"""The scopes of `quorate explore ranges-NAME`."""
+"""The scopes of `quorate lab explore ranges-NAME`."""
 
 
 class _Range(NamedTuple):
