@@ -35,6 +35,7 @@ def _small_limits(monkeypatch):
 def run(seed, main):
     with World(seed) as world, marks.expect("store: a command runs in slices"):
         cluster, env = SimCluster(world, node_count=3, storage=SMALL), make_env(world.lab)
+        cluster.on_started = lambda node: node.on_look.append(node.check_invariants)
         cluster.start()
 
         async def begin():

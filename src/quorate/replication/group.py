@@ -561,3 +561,7 @@ class Group:
             self.counters.timed_out_count += len(callers)
             self._fail(callers, "UNREACHABLE", "no leader was reachable in time; the request was not executed")
         self.reads.expire(now)
+
+    def check_invariants(self) -> None:
+        """Assert those of the batches in flight."""
+        self._waiting.check_invariants()

@@ -511,3 +511,9 @@ class InFlight(dict[int, Waiting]):
                 return
             self._counters.lost_count += len(waiting.callers)
             self._end(token, "NOTLEADER", "the leader changed before the request was committed; it was not executed")
+
+    def check_invariants(self) -> None:
+        """Assert the order of the batches, and their counts."""
+        assert list(self) == sorted(self), "batches are in the order of their tokens"
+        assert self.current_count == sum(one.leadership == self.leadership for one in self.values()), "all are counted"
+        assert self.failed_count == sum(one.failure is not None for one in self.values()), "failures are counted"

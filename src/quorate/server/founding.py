@@ -378,3 +378,11 @@ class Founding:
             self._record, self._context.links.admissions = record, record.origin.admissions
             self.on_changed()
             self._context.links.greet_again()
+
+    def check_invariants(self) -> None:
+        """Assert that the links follow the stored record."""
+        links, admissions = self._context.links, self._record.origin.admissions
+        assert self._record.directory == self._directory, "the record belongs to this directory"
+        assert links.admissions == admissions, "peers are checked against the stored admissions"
+        assert self.cluster_id is not None or not links.peer_directories(), "a node without a cluster has no links"
+        assert self._node in admissions or not self.floors, "only an admitted node has floors"

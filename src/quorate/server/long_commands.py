@@ -101,3 +101,10 @@ class LongCommands:
         except StorageError as cause:
             self._context.fail(cause)
             return ReplyError("UNREACHABLE", "the node's state cannot be read")
+
+    def check_invariants(self) -> None:
+        """Assert that a half-changed state is hidden, and is being completed."""
+        self._state.slices.check_invariants()
+        if self._state.slices.is_active:
+            assert self._group.applying.is_suspended, "no entry is applied during a long command"
+            assert self._task is not None, "a task runs its slices"

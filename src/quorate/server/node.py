@@ -507,3 +507,10 @@ class Node:
             self.sql.ask(args, caller)
         else:
             self._administration.begin(name, args, caller)
+
+    def check_invariants(self) -> None:
+        """Assert those of the parts of a running node. Simulations call it between two events."""
+        of_groups = [part for one in self.replicas.values() for part in (one.group, one.long_commands)]
+        for part in () if self.is_stopped or self.failed.done() else (*of_groups, self.sql, self.healer):
+            if part is not None:
+                part.check_invariants()

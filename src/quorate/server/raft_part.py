@@ -103,7 +103,7 @@ class Replica(Part):
         self.group = self._make_group()
         self.news = GroupNews(self.group)
         self.state.on_query_write = self.group.reads.writes.add
-        self._long = LongCommands(context, self.group, self.state, lambda: self.is_witness)
+        self.long_commands = LongCommands(context, self.group, self.state, lambda: self.is_witness)
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
         self.group.is_expiry_behind = lambda: self.state.is_expiry_behind or self.state.pages.has_work
@@ -218,7 +218,7 @@ class Replica(Part):
     @property
     def lanes(self) -> Lanes:
         """Where the node sends the requests for this group."""
-        return Lanes(self.group.write, self.group.read, self._long.read_local)
+        return Lanes(self.group.write, self.group.read, self.long_commands.read_local)
 
     def query(self, command: Command) -> Reply:
         """Return the reply to a read-only command from the applied state, which may be stale."""
@@ -304,8 +304,8 @@ class Replica(Part):
         """Undo revoked entries, measure the leases of tenures, and continue throttled entries."""
         if not self._lock.locked():
             self._tentative.undo()
-        self._long.look()
-        self._leases.look(self.context.relies_on_lease, self._long.total_ns)
+        self.long_commands.look()
+        self._leases.look(self.context.relies_on_lease, self.long_commands.total_ns)
         self._throttle.look()
         self._evictor.look(self.context.config)
         self._catch_up.look()

@@ -39,6 +39,7 @@ class Bed(SimCluster):
         options = {"keyspaces": keyspaces, "group_count": group_count, "timing": timing, "replica_class": Watched}
         super().__init__(world, node_count=voters + others, founder_count=voters, **options)
         self._storage = replace(self._storage, scrub_interval_s=scrub_s)
+        self.on_started = lambda node: node.on_look.append(node.check_invariants)
         self.is_damaged = lambda _node: True
         for host in self.hosts:
             host.start(self._main)

@@ -20,5 +20,5 @@ class RowBed(Bed):
         return sum(len(queue) for one in self.coordinators().values() for queue in one.locks.queues.values())
 
     def check_invariants(self):
-        for coordinator in self.coordinators().values():
-            coordinator.check_invariants()
+        for server in self.cluster.live().values():
+            server.node.check_invariants()

@@ -155,6 +155,8 @@ class RowCampaign(RowBed):
             sql.execute("BEGIN" if sql.isolation or rng.random() < 0.5 else "BEGIN IMMEDIATE")
             for part in rng.sample([work, self.sign], 2) if rng.random() < 0.8 or work == self.update_all else [work]:
                 part(sql, number)
+                if sql.isolation and (tx := sql._driver.tx) and (holder := tx.holder):
+                    holder.check_invariants()
             if rng.random() < 0.95:
                 if rng.random() < (0.25 if work in (self.update_all, self.alter) else 0.05):
                     self.strike(host, "commit")

@@ -147,6 +147,8 @@ class LoopRun:
         Any other reason fails the run.
         """
         self._amnesia.check_invariants()
+        for server in self.cluster.live().values():
+            server.node.check_invariants()
         stopped = self.cluster.stopped
         for node, cause in list(stopped.items()):
             if isinstance(cause, Corrupt) and self.cluster.is_damaged(node):

@@ -92,3 +92,8 @@ class Admissions:
             node for node in self._members.first.configuration.voters if node not in working or node in retired
         ]:
             raise Refused(f"nodes {away} are down or behind")
+
+    def check_invariants(self) -> None:
+        """Assert that the admissions which peers have reported agree with those in the log."""
+        known = {*self._read()[0].items(), *self._context.links.admissions.items()}
+        assert len({one.number for _node, one in known}) == len(known), "a number names one admission"

@@ -149,3 +149,8 @@ class Healer:
             "scrub_passes": scrubber.pass_count,
             "scrub_read_bytes": scrubber.read_bytes,
         }
+
+    def check_invariants(self) -> None:
+        """Assert those of the parts that follow replicated state."""
+        for part in (self._founding, self._admissions, self.rejoin, self.replacements):
+            part.check_invariants()

@@ -112,3 +112,10 @@ class Rejoin:
                 for one in self._groups
             ]
             self._context.links.send(to, Kind.FLOORS, _FRAMES.encode((admission, floors)))
+
+    def check_invariants(self) -> None:
+        """Assert that a node which has lost its data serves no client before it has reached its floors."""
+        assert self._is_rejoining == self._founding.is_rejoining, "the parts follow the stored record"
+        if self._is_rejoining and not self._is_behind:
+            for replica, floor in zip(self._groups, self._founding.floors, strict=True):
+                assert replica.state.applied_index >= floor.index, "a node that serves has applied its floors"

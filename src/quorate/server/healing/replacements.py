@@ -159,3 +159,8 @@ class Replacements:
             one for one in self._parts() if isinstance(one, LeaderlessReplica) and not one.keyspace.is_multi_leader
         ]
         return all(one.machine and node not in one.machine.leaderless.topology.nodes() for one in parts)
+
+    def check_invariants(self) -> None:
+        """Assert that a replacement involves two nodes."""
+        assert all(old != new for old, new in self.pairs().items()), "no node is its own successor"
+        assert self._context.env.node not in self._down_at, "a node does not count itself as lost"

@@ -163,3 +163,9 @@ class Batches:
         pairs = ((table, one) for one in earlier.values() for table in request.tables)
         is_overtaken = any(table == messages.DATABASE or table in one.keys for table, one in pairs)
         return not is_overtaken and self._heads.recent.changed_for(request) == {}
+
+    def check_invariants(self) -> None:
+        """Assert that each waiting transaction will be committed once."""
+        assert len(set(self._waiting)) == len(self._waiting), "a transaction waits once"
+        assert all(one.is_committing for one in self._waiting), "a waiting transaction cannot be ended"
+        assert self._task is not None or not self._waiting, "a task commits the waiting transactions"

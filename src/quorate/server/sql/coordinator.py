@@ -368,11 +368,10 @@ class Coordinator:
 
     def check_invariants(self) -> None:
         """Assert those of the parts, and that only open transactions have locks."""
-        self.locks.check_invariants()
-        self._heads.recent.check_invariants()
+        for part in (self.locks, self.turn, self._heads, self._batches):
+            part.check_invariants()
         for one in self.locks.holders.get(messages.DATABASE, ()):
             assert self.transactions.get((one.user, one.id)) is one, "an ended transaction has no locks"
-        assert self.locks.is_closed or self.turn.is_held, "locks are granted under the turn"
 
 
 def _send(one: OpenTransaction, reply: Reply) -> None:

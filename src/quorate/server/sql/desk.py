@@ -190,3 +190,9 @@ class Desk:
         """Fail the requests in progress, and refuse later ones."""
         self._is_stopped = True
         self.look()
+
+    def check_invariants(self) -> None:
+        """Assert those of the coordinators that run."""
+        for coordinator in self.coordinators.values():
+            if not coordinator.site.is_closed:
+                coordinator.check_invariants()

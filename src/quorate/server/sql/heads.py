@@ -100,3 +100,9 @@ class Heads:
         """Stop reading."""
         if self._task is not None:
             self._task.cancel()
+
+    def check_invariants(self) -> None:
+        """Assert those of the recent commits, and that each confirmation has a read."""
+        self.recent.check_invariants()
+        assert len(self._replies) <= len(self._waiting), "each reply has a receiver"
+        assert self.is_local or self._task is not None or not self._waiting, "a task reads the head in ranges"

@@ -123,3 +123,9 @@ class SharedTurn:
         )
         self._is_writing, self._renewed_at = True, clock.now() if takes_turn else self._renewed_at
         self._site.replica.group.write(command, answer := Answer(lambda: clock.call_soon(finish)))
+
+    def check_invariants(self) -> None:
+        """Assert that locks depend on the turn, and the turn on the epoch of this coordinator."""
+        assert self._locks.is_closed or self.is_held, "locks are granted under the turn"
+        assert self.hold is not None or not self.is_held, "earlier coordinators are fenced before the turn is used"
+        assert self.hold is None or not self._on_current, "nothing waits for an epoch that is known"

@@ -244,6 +244,12 @@ class LockHolder(Attendee):
             if self.idle_since_ns is not None:  # otherwise its own thread has the line
                 self.end(is_released=True)
 
+    def check_invariants(self) -> None:
+        """Assert that each lock can be released again."""
+        assert {key for key, _before in self.trail} == self.held.keys(), "the trail has exactly the held keys"
+        assert all(before < self.held[key] for key, before in self.trail), "each step of the trail raises a mode"
+        assert all(self.held.get(key) == messages.WRITE for key in self.untold), "a written row is locked"
+
 
 def in_parts(keys: messages.Keys) -> list[messages.Keys]:
     """Return keys in parts that fit into a request, with room for a few more; at least one part."""

@@ -189,3 +189,10 @@ class Slices:
         while portion := list(islice(items, _PACED_COUNT)):
             self.count(ORDERED * len(portion))
             yield portion
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two slices."""
+        assert not self.is_running, "a slice ends before anything else runs"
+        assert self.is_active or self._task is None, "an unfinished command is active"
+        assert self.is_active or self._store.undo is None, "only a long command leaves a transaction half done"
+        assert len(self._write_replies) <= self.has_write, "only the long write has a reply"
