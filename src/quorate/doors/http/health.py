@@ -1,4 +1,11 @@
-"""The probes of a node: is it alive, can it serve requests, and what is wrong with it."""
+"""The probes of a node: is it alive, can it serve requests, and what is wrong with it.
+
+These probes use only what the node knows, so they answer at once and with a reason, also without a quorum. That is
+why they are separate from QUORATE.PROBE, a linearizable read that clients time to find a slow node. Measured in the
+simulator on a follower that is cut off: `/ready` fails after 0.5 to 0.6 s, whereas that read takes the whole request
+timeout, which is longer than a load balancer waits. Both take the ailments of the node from `Healer`. The etcd port
+has probes of its own (`doors/etcd/probes.py`), because etcd's tools expect its checks, options and texts.
+"""
 
 from collections.abc import Iterator
 from typing import Final
