@@ -28,7 +28,7 @@ from quorate.lab.processes.children import die_with_parent
 
 _PRELOADED = (
     "quorate.api.asynchronous", "quorate.process.running", "quorate.cli.cluster", "quorate.cli.deployment",
-    "quorate.lab.maelstrom", "quorate.services.client", "rich.console", "rich.table",
+    "quorate.lab.maelstrom", "quorate.api.blocking.services", "rich.console", "rich.table",
 )  # fmt: skip
 _PR_SET_CHILD_SUBREAPER = 36
 _REQUEST_BYTES_MAX = 1 << 17

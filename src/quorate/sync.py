@@ -1,61 +1,66 @@
 """Synchronous versions of `quorate.open`, `quorate.join` and `quorate.connect`, for scripts; and the errors."""
 
-from quorate import (
-    BadPayload,
-    CallCycle,
-    ClosedError,
-    ConfigError,
-    Conflict,
-    ConnectionLost,
-    Corrupt,
-    DefiniteError,
-    Denied,
-    DiskError,
-    DiskFull,
-    Drop,
-    Failed,
-    Fenced,
-    ForeignData,
-    HistoryCollected,
-    IndefiniteError,
-    InDoubt,
-    JobFailed,
-    KeyReused,
-    LeaseLost,
-    LockCycle,
-    NotLeader,
-    OperationError,
-    Overloaded,
-    Paused,
-    QueueFull,
-    QuorateError,
-    Refused,
-    Rejected,
-    RemoteError,
-    SessionForgotten,
-    SiblingsFound,
-    Stale,
-    StepCancelled,
-    Stopped,
-    StorageError,
-    SyncFailed,
-    TimedOut,
-    TooLarge,
-    Undo,
-    Unreachable,
-    UsageError,
-    WrongSettings,
-    WrongType,
-    transactional,
-)
-from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
-from quorate.api import connect_sync as connect
-from quorate.api import join_sync as join
-from quorate.api import move_keys_sync as move_keys
-from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
-from quorate.backups.online_backup import create_backup_sync as create_backup
-from quorate.backups.range_backup import restore_backup_sync as restore_backup
-from quorate.backups.range_backup import save_backup_sync as save_backup
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate import (
+        BadPayload,
+        CallCycle,
+        ClosedError,
+        ConfigError,
+        Conflict,
+        ConnectionLost,
+        Corrupt,
+        DefiniteError,
+        Denied,
+        DiskError,
+        DiskFull,
+        Drop,
+        Failed,
+        Fenced,
+        ForeignData,
+        HistoryCollected,
+        IndefiniteError,
+        InDoubt,
+        JobFailed,
+        KeyReused,
+        LeaseLost,
+        LockCycle,
+        NotLeader,
+        OperationError,
+        Overloaded,
+        Paused,
+        QueueFull,
+        QuorateError,
+        Refused,
+        Rejected,
+        RemoteError,
+        SessionForgotten,
+        SiblingsFound,
+        Stale,
+        StepCancelled,
+        Stopped,
+        StorageError,
+        SyncFailed,
+        TimedOut,
+        TooLarge,
+        Undo,
+        Unreachable,
+        UsageError,
+        WrongSettings,
+        WrongType,
+        transactional,
+    )
+    from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
+    from quorate.api import connect_sync as connect
+    from quorate.api import join_sync as join
+    from quorate.api import move_keys_sync as move_keys
+    from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
+    from quorate.backups.online_backup import create_backup_sync as create_backup
+    from quorate.backups.range_backup import restore_backup_sync as restore_backup
+    from quorate.backups.range_backup import save_backup_sync as save_backup
 
 __all__ = [
     "BadPayload",

@@ -15,7 +15,14 @@ SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "protocols", "check")
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "workers."),
-    *("kernel.deprecation", "kernel.errors", "runtime.encryption", "services.sql_activity"),
+    *(
+        "kernel.deprecation",
+        "kernel.errors",
+        "kernel.exports",
+        "runtime.encryption",
+        "services.methods",
+        "services.sql_activity",
+    ),
 )
 """The manual teaches none of their names, or the module itself. A front door would only load more."""
 FILE_LINES_MAX = 600

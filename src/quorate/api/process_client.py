@@ -8,13 +8,12 @@ from typing import Any, Final, TypeVar
 
 from quorate.api.lease_keeper import LeaseKeeper
 from quorate.client import LocalExecutor, RemoteExecutor, abandon
+from quorate.client import binding as forks
 from quorate.services import Client
 
 T = TypeVar("T")
 
 _clients: Final["weakref.WeakSet[ProcessClient]"] = weakref.WeakSet()
-after_fork: Final[list[Callable[[], None]]] = []
-"""Called in a child process, when all clients have left the parent."""
 
 
 class ProcessClient(Client):
@@ -83,7 +82,7 @@ def _leave_parent() -> None:
     for client in list(_clients):
         if not client.is_closed:
             client._leave_parent()
-    for call in after_fork:
+    for call in forks.after_fork:
         call()
 
 

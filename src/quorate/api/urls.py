@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, unquote
 
-from quorate.api.blocking.database import SyncDatabase, connect_sync, open_sync
+from quorate.api.blocking.database import SyncDatabase
+from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.kernel.errors import UsageError
 

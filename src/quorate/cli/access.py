@@ -13,7 +13,6 @@ import typer
 
 from quorate.cli.output import echo
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
-from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 Command = Callable[..., None]
@@ -98,6 +97,8 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
     def run(**values: Any) -> None:
         login = {name: values.pop(name) for name in options}
         at, has_old_login = login.pop("at"), {"password", "admin_password"} <= login.keys()
+        from quorate.kernel.deprecation import old_code
+
         if has_old_login and old_code("cli").run_as_default_user(command, at, login, values):
             return
         if (admin_password := login.pop("admin_password", None)) is None:

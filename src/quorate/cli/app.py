@@ -13,7 +13,6 @@ from typer.core import TyperGroup
 
 from quorate.cli.output import echo, escape_unencodable, visible
 from quorate.cli.verdicts import judging, statuses_of, write_last
-from quorate.kernel.deprecation import old_code
 from quorate.version import __version__
 
 _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
@@ -97,6 +96,8 @@ _UNGROUPED: Final = {name: target for members in _GROUPS.values() for name, targ
 def _load(name: str, path: str, *, hidden: bool = False) -> Any:
     target = pkgutil.resolve_name(f"quorate.cli.{path}")
     if name == "bench":
+        from quorate.kernel.deprecation import old_code
+
         target = old_code("cli").with_benchmarks(target)
     parent = typer.Typer(pretty_exceptions_enable=False)
     if isinstance(target, typer.Typer):
@@ -177,7 +178,7 @@ def options(
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)
     ] = False,
 ) -> None:
-    """One cluster for the whole state of a Python application: its tables, keys, cache, locks, jobs and workflows."""  # noqa: E501
+    """One cluster for the whole state of a Python application: its tables, keys, cache, locks, jobs and workflows."""
 
 
 def main() -> None:

@@ -16,7 +16,6 @@ from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_en
 from quorate.client.locks import Held, Lock
 from quorate.client.moves import MoveStatus, move_keys
 from quorate.client.obstacles import WrongSettings
-from quorate.client.participants import SqlConnection, add_command
 from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
@@ -24,7 +23,7 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
-from quorate.client.transaction import Transaction, current_work
+from quorate.client.transaction import SqlConnection, Transaction, add_command, current_work
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader

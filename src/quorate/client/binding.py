@@ -7,6 +7,7 @@ Closing them through asyncio would remove them from the parent's loop. So the ch
 import asyncio
 import os
 from collections.abc import Callable
+from typing import Final
 
 from quorate.kernel.errors import UsageError
 
@@ -60,3 +61,7 @@ class Binding:
         self.loop = loop
         if self.on_bound is not None:
             self.on_bound()
+
+
+after_fork: Final[list[Callable[[], None]]] = []
+"""Called in a child process, when all clients have left the parent."""

@@ -16,7 +16,9 @@ from quorate.client.items import Item, Versioned, items_in, to_bounds
 from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock, check_held
 from quorate.client.origins import Origins
+from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
+from quorate.client.ranges.transaction import RangeTransaction
 from quorate.client.transaction import Transaction, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.watch import Watch
@@ -295,6 +297,9 @@ class Database:
         if while_held is not None:
             check_held(while_held)
         return Transaction(self.executor, while_held, self)
+
+    def _part_in_ranges(self, outer: Transaction | RangeTransaction, keyspace: str) -> RangeTransaction:
+        return InnerTransaction(outer, keyspace)
 
     def _contender(self) -> Contender:
         """Return an object that paces the repetitions of one transaction after conflicts. For services."""

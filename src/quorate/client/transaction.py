@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Protocol, Self, cast, runtime_checkable
 
 from quorate.client import signatures
 from quorate.client.direct import to_loop
@@ -14,20 +14,15 @@ from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
-from quorate.client.participants import Participant, RankedParticipant
 from quorate.client.ranges.indexes import Term
-from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
-from quorate.client.ranges.transaction import RangeTransaction
+from quorate.client.ranges.transaction import Owner, RangeTransaction, owner_of
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.common.commands import PHANTOM_FOUND, Command, phantom_check, transaction
 from quorate.common.range_messages import KEY_COUNT_MAX
 from quorate.common.reply import NilArray
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
-
-if TYPE_CHECKING:
-    from quorate.client.database import Database
 
 TRANSACTION_BYTES_MAX = 22_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
@@ -58,6 +53,33 @@ async def read_each(executor: Executor, keys: list[bytes], consistency: Consiste
     return found
 
 
+class Participant(Protocol):
+    """A part of a transaction whose commands are known only at the commit."""
+
+    async def prepare(self) -> "Transaction":
+        """Return the commands and reads to add; the same ones at each call. Raise Conflict if it cannot commit."""
+
+    def finish(self, *, is_applied: bool) -> None:
+        """Release what it holds. Any thread may call this, several times."""
+
+
+@runtime_checkable
+class RankedParticipant(Participant, Protocol):
+    """A participant that locks something in `prepare`. These are prepared after all others, in the order of ranks."""
+
+    rank: tuple[str, ...]
+
+    async def maybe_begin_again(self) -> bool:
+        """After a Conflict, return whether `prepare` will return other commands, with which the commit may succeed."""
+
+
+class SqlConnection(Protocol):
+    """A connection whose open transaction services can join."""
+
+    def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:
+        """Call a function at the commit, with the transaction of the store that makes it."""
+
+
 @dataclass(slots=True)
 class _Scanned:
     """The part of a span that a scan has passed, and the stored keys in it."""
@@ -75,9 +97,9 @@ class Transaction:
     default keyspace must be in one Raft group; this matters only if `group_count` is above 1.
     """
 
-    def __init__(self, executor: Executor, while_held: Held | None = None, db: "Database | None" = None) -> None:
+    def __init__(self, executor: Executor, while_held: Held | None = None, db: Owner | None = None) -> None:
         self.replies: list[Any] = []
-        self.db = db
+        self.db: Any = db  # for its user, the whole `Database`
         self.participants: dict[object, Participant] = {}
         self._executor = executor
         self._watches: dict[bytes, int] = {}
@@ -224,9 +246,9 @@ class Transaction:
     def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
         """Return the part of this transaction in a keyspace in ranges. It has indexes, and no key prefix."""
         name = keyspace if isinstance(keyspace, str) else keyspace.name
-        if not isinstance(inner := self.participants.get((InnerTransaction, name)), InnerTransaction):
-            self.enlist((InnerTransaction, name), inner := InnerTransaction(self, name))
-        return inner
+        if (place := (RangeTransaction, name)) not in self.participants:
+            self.enlist(place, cast("Participant", owner_of(self.db)._part_in_ranges(self, name)))
+        return cast("RangeTransaction", self.participants[place])
 
     def enlist(self, name: object, participant: Participant) -> None:
         """Add a participant, which adds its commands at the commit. The first one of a name stays."""
@@ -256,8 +278,12 @@ class Transaction:
     async def changed_key(self) -> bytes | None:
         """Return the first key that has changed since the transaction read it, or None."""
         for one in list(self.participants.values()):
-            if isinstance(one, InnerTransaction) and (changed := await one.changed_key()):
-                return changed
+            if (
+                isinstance(one, RangeTransaction)
+                and hasattr(one, "changed_key")
+                and (changed := await one.changed_key())
+            ):
+                return bytes(changed)
         keys = sorted(self._watches)
         try:
             versions = await self._executor.read([b"QUORATE.VERSIONS", *keys], "linearizable") if keys else []
@@ -342,3 +368,15 @@ class Transaction:
                 await self.commit()
         finally:
             self.leave()
+
+
+def add_command(tx: "Transaction | SqlConnection", *args: str | bytes | float) -> None:
+    """Run a command when a transaction is applied."""
+
+    async def add(own: "Transaction") -> None:
+        own.execute(*args)
+
+    if hasattr(tx, "_join"):
+        tx._join(add)
+    else:
+        tx.execute(*args)

@@ -68,7 +68,7 @@ def routing_keys(args: list[bytes], *, with_locks: bool = True) -> list[bytes]:
     """Return the keys of a command or transaction. The target of a STORE option is left out: it is with its source."""
     keys: list[bytes] = []
     for part in transaction_parts(Command(0, args)) if args[0] == b"QUORATE.EXEC" else [Command(0, args)]:
-        if (name := part.args[0].upper()) in (b"XREAD", b"XREADGROUP"):
+        if (name := part.args[0].upper()) in (b"XREADGROUP", b"QUORATE.XREAD", b"XREAD"):
             keys += read_keys(part.args)
         elif name in POSITIONS:
             keys += keys_at(part.args, *POSITIONS[name][:4])[0 if with_locks else POSITIONS[name][4] :]

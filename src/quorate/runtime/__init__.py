@@ -1,36 +1,41 @@
 """`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
 
-from quorate.runtime.certificates import Certificates, following_context
-from quorate.runtime.children import keep_from_children, kill_children, separate_children
-from quorate.runtime.clock import RealClock
-from quorate.runtime.crowded_clock import CrowdedClock
-from quorate.runtime.directory import (
-    DirectoryLock,
-    has_identity,
-    is_directory_in_use,
-    lock_any_directory,
-    lock_directory,
-    lock_entrance,
-    read_formats,
-    read_identity,
-    replace_file,
-    sync_directory,
-    write_identity,
-)
-from quorate.runtime.disk import RealDisk
-from quorate.runtime.disk_encryption import describe_encryption
-from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
-from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
-from quorate.runtime.outlets import drain_output, unblock_output
-from quorate.runtime.pem import plain_pem
-from quorate.runtime.ports import free_address
-from quorate.runtime.real import new_loop, real_env, run, worker
-from quorate.runtime.shipped import shared_files
-from quorate.runtime.systemd import report_ready
-from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
-from quorate.runtime.tls import client_context, loadable_pem, make_certificates, revoke_certificates, server_context
-from quorate.runtime.usage import process_usage
-from quorate.runtime.workers import STATE_WORKERS, no_thread
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.runtime.certificates import Certificates, following_context
+    from quorate.runtime.children import keep_from_children, kill_children, separate_children
+    from quorate.runtime.clock import RealClock
+    from quorate.runtime.crowded_clock import CrowdedClock
+    from quorate.runtime.directory import (
+        DirectoryLock,
+        has_identity,
+        is_directory_in_use,
+        lock_any_directory,
+        lock_directory,
+        lock_entrance,
+        read_formats,
+        read_identity,
+        replace_file,
+        sync_directory,
+        write_identity,
+    )
+    from quorate.runtime.disk import RealDisk
+    from quorate.runtime.disk_encryption import describe_encryption
+    from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
+    from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
+    from quorate.runtime.outlets import drain_output, unblock_output
+    from quorate.runtime.pem import plain_pem
+    from quorate.runtime.ports import free_address
+    from quorate.runtime.real import new_loop, real_env, run, worker
+    from quorate.runtime.shipped import shared_files
+    from quorate.runtime.systemd import report_ready
+    from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
+    from quorate.runtime.tls import client_context, loadable_pem, make_certificates, revoke_certificates, server_context
+    from quorate.runtime.usage import process_usage
+    from quorate.runtime.workers import STATE_WORKERS, no_thread
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",

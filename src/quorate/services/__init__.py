@@ -19,10 +19,19 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.fencing import FencedObject, FencingMiddleware, fence_sql
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
+    from quorate.services.isolation import refuse_in_workflow, running_loop
     from quorate.services.once import InDoubt, KeyReused
     from quorate.services.queues.handlers import check_handler, payload_type, result_type
-    from quorate.services.queues.lookup import NOT_RETURNED, JobFailed, JobInfo, JobPage, stored_job, stored_jobs
-    from quorate.services.queues.queue import Counts, FailedJob, Limit, Queue
+    from quorate.services.queues.lookup import (
+        NOT_RETURNED,
+        Counts,
+        JobFailed,
+        JobInfo,
+        JobPage,
+        stored_job,
+        stored_jobs,
+    )
+    from quorate.services.queues.queue import FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
     from quorate.services.queues.worker import Drop, Job, Worker, running_job
     from quorate.services.rates import ClusterRate
@@ -32,14 +41,14 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.registry.registration import Registration
     from quorate.services.registry.release import Release
     from quorate.services.registry.service import Service
-    from quorate.services.registry.sigterm import leaving_on_sigterm
     from quorate.services.registry.traffic import ReleaseState
     from quorate.services.rpc import RemoteError
     from quorate.services.running import OUTAGES, RETRY_S, is_final, run_function
+    from quorate.services.sigterm import leaving_on_sigterm
     from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer
-    from quorate.services.streams.events import Event, StoredEvent
-    from quorate.services.streams.stream import GroupCounts, Stream
+    from quorate.services.streams.events import Event, GroupCounts, StoredEvent
+    from quorate.services.streams.stream import Stream
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import (
         AnyWorkflow,
@@ -55,7 +64,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         workflow,
     )
     from quorate.services.workflows.index import count_runs, run_counts_key
-    from quorate.services.workflows.isolation import refuse_in_workflow, running_loop
     from quorate.services.workflows.listing import workflow_counts, workflow_page
 
 __all__ = [

@@ -1,50 +1,22 @@
 """The object that `quorate.open`, `join` and `connect` return."""
 
 import asyncio
-import functools
-import ssl
-from collections.abc import Callable
-from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any
 
-from quorate.client import Database, Lock, SqlConnection, Transaction
+from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services.actors.actor import Actor
-from quorate.services.actors.caller import Caller
-from quorate.services.actors.host import host_actors
-from quorate.services.cache import cached, invalidate
-from quorate.services.cells import cells
-from quorate.services.config import config
-from quorate.services.flags import flags
-from quorate.services.leadership import Leadership, leader_key
-from quorate.services.objects.bucket import Bucket
-from quorate.services.once import once, once_transaction
-from quorate.services.queues.queue import Queue, queue_names
-from quorate.services.queues.schedules import every, unschedule
-from quorate.services.rates import ClusterRate
-from quorate.services.registry.registration import expose, serve
-from quorate.services.registry.release import Release
-from quorate.services.registry.service import Service
-from quorate.services.streams.stream import Stream
-from quorate.services.values import Span
-from quorate.services.wide_rows import WideRows
-from quorate.services.workflows import AnyWorkflow, Startable, Step, Workflow, WorkflowWorker
-from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
-from quorate.services.workflows.runs import Run, bound, signal_run, start_run
+from quorate.kernel.exports import deferred_methods
 
-P = ParamSpec("P")
-T = TypeVar("T")
-A = TypeVar("A", bound=Actor)
-Args = TypeVarTuple("Args")
-
-
-def _factory(kind: Callable[Concatenate[Database, P], T]) -> Callable[Concatenate[Database, P], T]:
-    """Return a method that creates a service, with the arguments and the documentation of its class."""
-
-    @functools.wraps(kind, updated=())
-    def create(db: Database, /, *args: P.args, **options: P.kwargs) -> T:
-        return kind(db, *args, **options)
-
-    return create
+if TYPE_CHECKING:
+    from quorate.services.methods import ServiceMethods
+else:
+    ServiceMethods = deferred_methods(
+        "quorate.services.methods:ServiceMethods",
+        Database,
+        "actor cached cells config every expose flags host_actors invalidate leader leadership objects once "
+        "once_transaction queue queue_names rate_limit release serve service signal_with_start start start_in "
+        "stream unschedule wide_rows workflow_counts workflow_page workflow_run workflow_runs workflow_worker",
+    )
 
 
 class AttributesOnly:
@@ -59,121 +31,9 @@ class AttributesOnly:
         return member
 
 
-class Client(Database):
+class Client(ServiceMethods):
     """The keys and values of a cluster, and the services that are built on them."""
-
-    queue = _factory(Queue)
-    queue_names = queue_names
-    every = every
-    unschedule = unschedule
-    once = once
-    once_transaction = once_transaction
-    cached = cached
-    invalidate = invalidate
-    config = config
-    flags = flags
-    cells = cells
-    objects = _factory(Bucket)
-    wide_rows = _factory(WideRows)
-
-    def rate_limit(
-        self, name: str, count: int, *, per: Span = 1, burst: int | None = None, wait: Span = 0, fail_open: bool = False
-    ) -> ClusterRate:
-        """Return a limit of `count` calls in the span `per`, for all clients together; see `ClusterRate`."""
-        return ClusterRate(self, name, count, per, burst, wait, fail_open=fail_open)
-
-    @overload
-    async def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> Run[T]: ...
-    @overload
-    async def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> Run[T]: ...
-    async def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> Run[Any]:  # type: ignore[misc]  # noqa: A002
-        """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
-        return await start_run(self, bound(workflow, args, kwargs), id)
-
-    async def start_in(
-        self,
-        tx: Transaction | SqlConnection,
-        workflow: Startable[T, *Args],
-        *args: *Args,
-        id: str | None = None,  # noqa: A002
-        **kwargs: object,
-    ) -> Run[T]:
-        """Like `start`, when a transaction is applied. The run does not exist before that."""
-        return await start_run(self, bound(workflow, args, kwargs), id, tx)
-
-    async def signal_with_start(
-        self,
-        workflow: Startable[T, *Args],
-        *args: *Args,
-        id: str,  # noqa: A002
-        signal: str,
-        value: object = True,
-        key: str | None = None,
-        **kwargs: object,
-    ) -> Run[T]:
-        """Send a signal, and in the same commit start the run unless it exists. Raise Refused if it has ended."""
-        return await signal_run(self, bound(workflow, args, kwargs), id, (signal, value, key))
-
-    @overload
-    def workflow_run(self, workflow: Workflow[T, ...], run_id: str) -> Run[T]: ...
-    @overload
-    def workflow_run(self, workflow: str, run_id: str) -> Run[Any]: ...
-    def workflow_run(self, workflow: Any, run_id: str) -> Run[Any]:
-        """Return a run that was started earlier. The name of the workflow is enough."""
-        return Run(self, workflow, run_id)
-
-    workflow_runs = workflow_runs
-    workflow_page = workflow_page
-    workflow_counts = workflow_counts
-
-    def workflow_worker(
-        self, *workflows: AnyWorkflow | Step[..., Any], concurrency: int = 100, lease: Span = 15
-    ) -> WorkflowWorker:
-        """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
-        return WorkflowWorker(self, workflows, concurrency, lease)
-
-    def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> Stream:
-        """Return an event stream; see `Stream`."""
-        return Stream(self, name, keep=keep, partitions=partitions, keep_ids=keep_ids)
-
-    serve = serve
-    expose = expose
-    release = _factory(Release)
-
-    def service(self, name: str, *, zone: str = "") -> Service:
-        """Return a registered service, the same object every time. Calls prefer the instances in `zone`."""
-        return self._find_service(name, zone)
-
-    @functools.cached_property
-    def _find_service(self) -> Callable[[str, str], Service]:
-        return functools.cache(functools.partial(Service, self))
-
-    def leadership(self, name: str, candidate: str, *, lease: Span = 15.0) -> Lock:
-        """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.
-
-        Args:
-            name: The name of the election.
-            candidate: What `leader` returns while this client leads, such as its address.
-            lease: Time after which the next candidate leads if this client is gone.
-        """
-        return Leadership(self, name, candidate, lease)
-
-    async def leader(self, name: str) -> str | None:
-        """Return the candidate that leads an election, or None."""
-        candidate = await self.get(leader_key(name))
-        return None if candidate is None else candidate.decode(errors="replace")
-
-    host_actors = host_actors
 
     def _blocking_view(self, loop: asyncio.AbstractEventLoop) -> Any:
         """Return what a function in a thread may use of this client. Those of `quorate.api` offer all methods."""
         return AttributesOnly(self)
-
-    def actor(self, kind: type[A], actor_id: str, *, timeout: Span = 30, tls: ssl.SSLContext | None = None) -> A:
-        """Return an object whose methods call an actor. `timeout` includes the wait for a host and all retries."""
-        proxy: A = self._actor_caller(kind, tls).proxy(actor_id, timeout)
-        return proxy
-
-    @functools.cached_property
-    def _actor_caller(self) -> Callable[..., Caller]:
-        return functools.cache(functools.partial(Caller, self))

@@ -8,8 +8,8 @@ from types import TracebackType
 from quorate.client import Database, Held, Lock
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Fenced
-from quorate.services.registry.sigterm import leaving_on_sigterm
 from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.sigterm import leaving_on_sigterm
 from quorate.services.values import check_name
 
 

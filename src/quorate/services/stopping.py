@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.client import CLOSE_GRACE_S, Database
 from quorate.services.attempts import OVERSEER, Overseer
-from quorate.services.registry.sigterm import DelayedSigterm, repeat_sigterm
+from quorate.services.sigterm import DelayedSigterm, repeat_sigterm
 from quorate.services.values import Span, to_seconds
 
 log = logging.getLogger("quorate.workers")

@@ -4,17 +4,15 @@ import asyncio
 import functools
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
+from quorate.api import SyncDatabase
 from quorate.api.blocking.bridge import BorrowedLoop, Loop
 from quorate.api.blocking.queues import SyncJob, SyncQueue, in_thread
 from quorate.api.blocking.streams import SyncEvent, SyncStream
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services import Queue, Span, Stream, check_handler, objects, payload_type, result_type
-
-if TYPE_CHECKING:
-    from quorate.workers.app import App
+from quorate.services import Client, Queue, Span, Stream, check_handler, objects, payload_type, result_type
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -52,10 +50,18 @@ def _any_transaction(method: F) -> F:
     return cast("F", add)
 
 
+class _App(Protocol):
+    @property
+    def db(self) -> Client: ...
+    @property
+    def sync(self) -> SyncDatabase: ...
+    def _declare(self, kind: str, name: str, start: Callable[[Client], Any]) -> None: ...
+
+
 class AppQueue(Queue):
     """A queue of an `App`."""
 
-    app: "App"
+    app: _App
 
     @property
     def db(self) -> Database:
@@ -105,7 +111,7 @@ class AppQueue(Queue):
 class AppStream(Stream):
     """A stream of an `App`."""
 
-    app: "App"
+    app: _App
     _declared_in: Database | None = None
 
     @property

@@ -24,7 +24,8 @@ from quorate.kernel.errors import (
 from quorate.lab.campaigns import Fleet
 from quorate.services import Actor, Client, RemoteError
 from quorate.services.actors import host as hosting
-from quorate.services.actors.actor import Request
+from quorate.services.actors.caller import caller_of
+from quorate.services.actors.records import Request
 from quorate.sim import Host, World
 
 pytestmark = pytest.mark.slow
@@ -168,7 +169,7 @@ def test_a_repeated_request_gets_its_first_result_or_an_indefinite_error() -> No
         async def repeat(amount: int) -> str:
             arguments = msgspec.Raw(b'{"amount": %d, "wait": 1}' % amount)
             request = Request("a", str(amount), "add", arguments, ["a"], since=0, is_in_doubt=True)
-            return (await db._actor_caller(Tally, None).call(request, 10)).body
+            return (await caller_of(db, Tally, None).call(request, 10)).body
 
         assert [await repeat(0), *await asyncio.gather(repeat(1), repeat(1)), await repeat(0)] == ["0", "1", "1", "0"]
         for _ in range(hosting.RECEIPT_COUNT - 1):

@@ -124,7 +124,13 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
         ("import quorate.cli.deployment", "rich asyncio quorate.kernel"),
         ("from quorate import connect, sync", "rich quorate.server"),
         # A frozen program has no source, and imports eagerly.
-        ("import inspect; inspect.getsource = None; import quorate.api; vars(quorate.api)['connect']", "quorate.lab"),
+        (
+            (
+                "import quorate; type(quorate.__loader__).get_source = lambda *_: None; import quorate.sync; "
+                "vars(quorate.sync)['connect']"
+            ),
+            "quorate.lab",
+        ),
         ("from quorate.api import run_node", "rich numpy cryptography quorate.services.client quorate.sim"),
     ],
 )

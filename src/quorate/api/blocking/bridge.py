@@ -10,8 +10,8 @@ from concurrent.futures import CancelledError, Future, wait
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from quorate.api.blocking.sockets import SocketPool
-from quorate.api.process_client import after_fork
 from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
+from quorate.client import binding as forks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 from quorate.services import refuse_in_workflow, running_loop
@@ -212,7 +212,7 @@ def _leave_parent() -> None:
             loop.after_fork()
 
 
-after_fork.append(_leave_parent)
+forks.after_fork.append(_leave_parent)
 
 
 class Twin(Generic[T]):

@@ -13,6 +13,7 @@ from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.placement import Placement
 from quorate.services import Cached, Cells, Client, ClusterRate, Config, CustomerTransaction, Flags, Span, run_function
+from quorate.services.methods import ServiceMethods
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -118,9 +119,9 @@ class SyncCells(Twin[Cells]):
 class SyncStateServices(Twin[Client]):
     """The part of `SyncDatabase` that offers these services."""
 
-    once_transaction = wrapped(Client.once_transaction, SyncTransaction)
-    invalidate = blocking(Client.invalidate)
-    rate_limit = wrapped(Client.rate_limit, SyncClusterRate)
+    once_transaction = wrapped(ServiceMethods.once_transaction, SyncTransaction)
+    invalidate = blocking(ServiceMethods.invalidate)
+    rate_limit = wrapped(ServiceMethods.rate_limit, SyncClusterRate)
 
     def cells(
         self, cells: Mapping[str, AbstractAsyncContextManager[Client]], *, placement: Placement | None = None

@@ -3,17 +3,14 @@
 import contextlib
 import weakref
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import Any, Self, cast
 
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
-from quorate.client.ranges.transaction import RangeTransaction
+from quorate.client.ranges.transaction import Named, RangeTransaction, owner_of
+from quorate.client.transaction import Transaction
 from quorate.common.range_messages import Check
 from quorate.kernel.errors import UsageError
-
-if TYPE_CHECKING:
-    from quorate.client.ranges.keyspace import RangeKeyspace
-    from quorate.client.transaction import Transaction
 
 
 class _PatientChannel:
@@ -35,8 +32,7 @@ class InnerTransaction(RangeTransaction):
     """A serializable transaction over ranges that commits with a transaction of the store; see `Participant`."""
 
     def __init__(self, outer: "Transaction | RangeTransaction", keyspace: str) -> None:
-        if outer.db is None:
-            raise UsageError("only a transaction from db.transaction() can have a part in ranges")
+        owner_of(outer.db)
         self.keyspace = keyspace
         channel = self._shared_channel = outer.db.ranges(keyspace)._channel
         if patiently := None if isinstance(outer, RangeTransaction) else getattr(outer._executor, "patiently", None):
@@ -79,9 +75,9 @@ class InnerTransaction(RangeTransaction):
         """Commit the outer transaction only while this client holds a lock."""
         self.outer.require(held)
 
-    def tx_in(self, keyspace: "RangeKeyspace | str") -> RangeTransaction:
+    def tx_in(self, keyspace: Named | str) -> RangeTransaction:
         """Return the part of the outer transaction in a keyspace."""
-        return self.outer.tx_in(keyspace)
+        return self.outer.tx_in(keyspace if isinstance(keyspace, str) else keyspace.name)
 
     async def commit(self) -> list[Any]:
         """Raise UsageError."""
@@ -97,7 +93,7 @@ class InnerTransaction(RangeTransaction):
         """Return the commit of this transaction, and the commands of the services that have joined it."""
         if self._part is None:
             self._stage = "ended"
-            self._part = await self._as_transaction()
+            self._part = cast("Transaction", await self._as_transaction())
         return self._part
 
     def finish(self, *, is_applied: bool) -> None:

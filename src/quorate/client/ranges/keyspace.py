@@ -5,7 +5,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 from quorate.client import signatures
 from quorate.client.executor import Executor
@@ -14,15 +14,12 @@ from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
-from quorate.client.ranges.transaction import Isolation, RangeTransaction
+from quorate.client.ranges.transaction import Isolation, Owner, RangeTransaction
 from quorate.client.values import Key, Value
 from quorate.common.range_messages import SECOND_US, Commit, Describe, Get, Keys, RangeInfo, Row, Scan, Span
 from quorate.common.range_values import Plain
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
-
-if TYPE_CHECKING:
-    from quorate.client.database import Database
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -50,7 +47,7 @@ class Attempts:
         channel: Channel,
         isolation: Isolation | None,
         retry_for: TimeSpan,
-        db: "Database | None" = None,
+        db: Owner | None = None,
         while_held: Held | None = None,
     ) -> None:
         self._begin = functools.partial(RangeTransaction, channel, isolation, db=db, while_held=while_held)
@@ -79,9 +76,9 @@ class RangeKeyspace:
     if that is unknown. Reads before the last `history_s` seconds raise HistoryCollected.
     """
 
-    def __init__(self, executor: Executor, name: str, db: "Database | None" = None) -> None:
+    def __init__(self, executor: Executor, name: str, db: Owner | None = None) -> None:
         self.name = name
-        self.db = db
+        self.db: Any = db  # for its user, the whole `Database`
         self._channel = Channel(executor, name)
 
     @signatures.get

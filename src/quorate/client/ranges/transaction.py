@@ -8,12 +8,12 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, Self, TypeAlias, get_args
+from typing import Any, Final, Literal, NoReturn, Protocol, Self, TypeAlias, get_args
 
 from quorate.client import signatures
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
-from quorate.client.participants import add_command
+from quorate.client.origins import Origins
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
 from quorate.client.ranges.reads import RangeReads
 from quorate.client.values import Key, Value
@@ -36,17 +36,45 @@ from quorate.env import restarted
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 
-if TYPE_CHECKING:
-    from quorate.client.database import Database
-    from quorate.client.ranges.keyspace import RangeKeyspace
-    from quorate.client.transaction import Transaction
-
 Isolation: TypeAlias = Literal["read-committed", "snapshot", "serializable", "strict-serializable"]
 ISOLATIONS: Final[tuple[Isolation, ...]] = get_args(Isolation)
 
 _LOCK_WAIT: Final = seconds(10)
 _RENEW_S: Final = 0.5
 _CHECKED_SPAN_COUNT: Final = SCANNED_COUNT_MAX // PAGE_ROW_COUNT
+
+
+class Named(Protocol):
+    """A keyspace in ranges."""
+
+    name: str
+
+
+class _StoreTransaction(Protocol):
+    has_conflict: bool
+
+    def execute(self, *args: Key | float) -> None: ...
+    def require(self, held: Held) -> None: ...
+    def enlist(self, name: object, participant: Any) -> None: ...
+    async def commit(self) -> list[Any]: ...
+
+
+class Owner(Protocol):
+    """What transactions need of their `Database`, which joins those of both kinds."""
+
+    _origins: Origins
+
+    def transaction(self) -> _StoreTransaction:
+        """Return a transaction of the default keyspace."""
+
+    def _part_in_ranges(self, outer: Any, keyspace: str) -> "RangeTransaction": ...
+
+
+def owner_of(db: Owner | None) -> Owner:
+    """Return the database of a transaction that gets a part in ranges. Raise UsageError if it has none."""
+    if db is None:
+        raise UsageError("only a transaction from db.transaction() can have a part in ranges")
+    return db
 
 
 class RangeTransaction(RangeReads):
@@ -61,7 +89,7 @@ class RangeTransaction(RangeReads):
         isolation: Isolation | None,
         previous: "RangeTransaction | None" = None,
         *,
-        db: "Database | None" = None,
+        db: Owner | None = None,
         while_held: Held | None = None,
     ) -> None:
         if isolation is not None and isolation not in ISOLATIONS:
@@ -79,14 +107,14 @@ class RangeTransaction(RangeReads):
         self._owner: bytes = previous._owner if previous else b""
         self._contended: set[bytes] = previous._keys_to_lock() if previous else set()
         self._renewal: asyncio.Task[None] | None = None
-        self.db = db
+        self.db: Any = db
         # After the commit: the replies to `execute` and to the commands of services.
         self.replies: list[Any] = []
         self._expected: dict[bytes, int] = {}
         # Its parts in other keyspaces, by name.
         self._others: dict[str, RangeTransaction] = {}
         # They add to the transaction of the default keyspace that commits with this one.
-        self._steps: list[Callable[[Transaction], Awaitable[None]]] = []
+        self._steps: list[Callable[[_StoreTransaction], Awaitable[None]]] = []
         # Values and times to live that were set before the time of the keyspace was known.
         self._expiring: dict[bytes, tuple[bytes, float]] = {}
         if while_held is not None:
@@ -197,13 +225,17 @@ class RangeTransaction(RangeReads):
 
     def execute(self, *args: Key | float) -> None:
         """Run any Redis command with the commit, as `Transaction.execute` does. Its keys have their prefixes."""
-        add_command(self, *args)
+
+        async def add(tx: _StoreTransaction) -> None:
+            tx.execute(*args)
+
+        self._join(add)
 
     def require(self, held: Held) -> None:
         """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
         check_held(held)
 
-        async def require(tx: "Transaction") -> None:
+        async def require(tx: _StoreTransaction) -> None:
             tx.require(held)
 
         self._join(require)
@@ -213,21 +245,19 @@ class RangeTransaction(RangeReads):
         self._require_open()
         self._expected[to_key(key)] = version
 
-    def tx_in(self, keyspace: "RangeKeyspace | str") -> "RangeTransaction":
+    def tx_in(self, keyspace: Named | str) -> "RangeTransaction":
         """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
-        from quorate.client.ranges.inner import InnerTransaction  # a subclass
-
         name = keyspace if isinstance(keyspace, str) else keyspace.name
         if name != self._channel.name and name not in self._others:
 
-            async def enlist(tx: "Transaction") -> None:
-                tx.enlist((InnerTransaction, name), inner)
+            async def enlist(tx: _StoreTransaction) -> None:
+                tx.enlist((RangeTransaction, name), inner)
 
             self._join(enlist)
-            inner = self._others[name] = InnerTransaction(self, name)
+            inner = self._others[name] = owner_of(self.db)._part_in_ranges(self, name)
         return self._others.get(name, self)
 
-    def _join(self, step: "Callable[[Transaction], Awaitable[None]]") -> None:
+    def _join(self, step: Callable[[Any], Awaitable[None]]) -> None:
         """Call a function at the commit, with the transaction of the default keyspace that commits with this one."""
         if self.db is None:
             raise UsageError("only a keyspace from db.ranges() can commit together with the default keyspace")
@@ -335,11 +365,10 @@ class RangeTransaction(RangeReads):
             if (time if value else 0) != self._expected[key]:
                 self.raise_conflict(key)
 
-    async def _as_transaction(self) -> "Transaction":
+    async def _as_transaction(self) -> _StoreTransaction:
         """Return a transaction of the store with the commands of services, and then the commit of this one."""
-        assert self.db is not None, "`_join` has checked it"
         await self._check_expected()
-        tx, compared = self.db.transaction(), self._compared()
+        tx, compared = owner_of(self.db).transaction(), self._compared()
         for step in self._steps:
             await step(tx)
         self._require_small(compared)

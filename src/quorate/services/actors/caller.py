@@ -2,22 +2,21 @@
 
 import asyncio
 import ssl
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
+from quorate.client import Database
 from quorate.env import Address
 from quorate.kernel import hash_key
 from quorate.kernel.errors import IndefiniteError, Overloaded, Stale, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
-from quorate.services.actors.actor import Actor, ActorClass, CallCycle, Reply, Request, callers
+from quorate.services.actors.records import ActorBase, ActorClass, CallCycle, Reply, Request, callers
 from quorate.services.registry.instance import Instance
+from quorate.services.registry.service import service_of
 from quorate.services.rpc import Call, Channels, EnvClock, PortKey, RemoteError
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, check_name, decode, encode, to_seconds
-
-if TYPE_CHECKING:
-    from quorate.services.client import Client
 
 # All processes must agree on it, because the tenure of a shard is the only protection of its actors.
 SHARD_COUNT: Final = 64
@@ -33,10 +32,10 @@ def shard_of(actor_id: str) -> int:
 class Caller:
     """Calls the actors of one class."""
 
-    def __init__(self, db: "Client", kind: type[Actor], tls: ssl.SSLContext | None) -> None:
+    def __init__(self, db: Database, kind: type[ActorBase], tls: ssl.SSLContext | None) -> None:
         self.actors = ActorClass(kind)
         self._db = db
-        self._service = db.service(self.actors.name)
+        self._service = service_of(db, self.actors.name, "")
         self._channels = Channels(db, tls)
         self._clock = EnvClock(db.executor.env)
 
@@ -109,3 +108,9 @@ class Caller:
         except (IndefiniteError, Unreachable, Overloaded, Rejected) as error:
             return Reply(str(error), Unreachable.code if isinstance(error, Rejected) else error.code)
         return reply
+
+
+def caller_of(db: Database, kind: type[ActorBase], tls: ssl.SSLContext | None) -> Caller:
+    """Return the one caller that a client has for a class of actors."""
+    known: dict[object, Caller] = db.extensions.setdefault("callers of actors", {})
+    return known.get((kind, tls)) or known.setdefault((kind, tls), Caller(db, kind, tls))

@@ -9,11 +9,11 @@ import contextlib
 import ssl
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, Unpack
+from typing import Final, Unpack
 
 import msgspec
 
-from quorate.client import Held, Transaction
+from quorate.client import Database, Held, Transaction
 from quorate.kernel.errors import (
     DefiniteError,
     Fenced,
@@ -25,16 +25,14 @@ from quorate.kernel.errors import (
     Unreachable,
 )
 from quorate.resilience import remaining
-from quorate.services.actors.actor import Actor, Record, Reply, Request, callers
-from quorate.services.actors.caller import CHECK_S, Caller, shard_of
+from quorate.services.actors.caller import CHECK_S, Caller, caller_of, shard_of
+from quorate.services.actors.records import ActorBase, Record, Reply, Request, callers
+from quorate.services.queues.queue import Queue
 from quorate.services.queues.worker import Job
-from quorate.services.registry.registration import Registration, ServeOptions
+from quorate.services.registry.registration import Registration, ServeOptions, expose
 from quorate.services.rpc import Call, Interface, RemoteError
 from quorate.services.running import OUTAGES
 from quorate.services.values import Span, decode, encode, to_seconds
-
-if TYPE_CHECKING:
-    from quorate.services.client import Client
 
 RECEIPT_COUNT: Final = 32
 RECEIPT_LENGTH_MAX: Final = 1_000
@@ -43,7 +41,7 @@ SHARD_ACTOR_COUNT_MAX: Final = 1_000
 _CALL_COUNT_MAX: Final = 10_000
 _REMINDER_S_MAX: Final = 60.0
 _REMINDER: Final = "on_reminder"
-_REMINDER_INTERFACE: Final = Interface(type("Reminded", (), {_REMINDER: Actor.on_reminder}))
+_REMINDER_INTERFACE: Final = Interface(type("Reminded", (), {_REMINDER: ActorBase.on_reminder}))
 
 
 @dataclass
@@ -51,17 +49,17 @@ class _Activation:
     record: Record
     used_at: float = 0.0
     # None until the first call, and after a call that failed.
-    actor: Actor | None = None
+    actor: ActorBase | None = None
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     # The calls that run or wait, by id.
     calls: dict[str, asyncio.Task[Reply]] = field(default_factory=dict)
 
 
 class _Host:
-    def __init__(self, db: "Client", caller: Caller, lease_s: float, idle_s: float) -> None:
+    def __init__(self, db: Database, caller: Caller, lease_s: float, idle_s: float) -> None:
         self.db, self.caller, self.actors, self.lease_s, self.idle_s = db, caller, caller.actors, lease_s, idle_s
         self.prefix = f"quorate:actor:{{{self.actors.name}}}:"
-        self.reminders = db.queue(self.actors.name, attempts=None, backoff=(1, 60), keep_keys=0)
+        self.reminders = Queue(db, self.actors.name, attempts=None, backoff=(1, 60), keep_keys=0)
         self.shards: dict[int, _Shard] = {}
         # Its id in the registry, while it serves.
         self.id = ""
@@ -216,7 +214,7 @@ class _Shard:
         activation.record, activation.actor, reply.version = record, actor, record.version
         return reply
 
-    async def _run(self, actor: Actor, old: Record, request: Request, tx: Transaction) -> tuple[Record, str]:
+    async def _run(self, actor: ActorBase, old: Record, request: Request, tx: Transaction) -> tuple[Record, str]:
         """Run the method. Return the next record and the result, and add the jobs of reminders to the transaction."""
         actors, interface, reminders = self._host.actors, self._host.actors.interface, dict(old.reminders)
         if request.method == _REMINDER:
@@ -254,8 +252,8 @@ class _Shard:
 
 @contextlib.asynccontextmanager
 async def host_actors(
-    db: "Client",
-    kind: type[Actor],
+    db: Database,
+    kind: type[ActorBase],
     *,
     port: int = 0,
     idle: Span = "2m",
@@ -274,13 +272,13 @@ async def host_actors(
     """
     lease_s = to_seconds(options.get("lease", 10), "lease", least=1)
     server_tls, client_tls = tls or (None, None)
-    host = _Host(db, db._actor_caller(kind, client_tls), lease_s, to_seconds(idle, "idle", least=1))
+    host = _Host(db, caller_of(db, kind, client_tls), lease_s, to_seconds(idle, "idle", least=1))
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(host._stop)
-        exposed = db.expose(host.actors.name, host, port=port, concurrency=_CALL_COUNT_MAX, tls=server_tls, **options)
+        exposed = expose(db, host.actors.name, host, port=port, concurrency=_CALL_COUNT_MAX, tls=server_tls, **options)
         registration = await stack.enter_async_context(exposed)
         host.id = registration.instance.id
-        if kind.on_reminder is not Actor.on_reminder:
+        if kind.on_reminder is not ActorBase.on_reminder:
             worker = host.reminders.worker(lease=lease_s)(host._remind)
             worker.on_refusal = "retry"
             stack.push_async_callback(worker.stop, 1)

@@ -3,17 +3,16 @@
 import asyncio
 import contextlib
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, get_args
+from typing import Any, Final, NamedTuple, Protocol, get_args
 
 import msgspec
 
+from quorate.client import Database
 from quorate.common import queue_messages as messages
 from quorate.kernel.errors import QuorateError, Refused, Stopped, UsageError
+from quorate.services.objects.payloads import Payloads
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_integer, check_type, decode
-
-if TYPE_CHECKING:
-    from quorate.services.queues.queue import Queue
 
 NOT_RETURNED: Final = b"-"
 """Stored in place of the result if a handler has committed `job.tx` itself. It is not valid JSON."""
@@ -62,7 +61,25 @@ class JobPage(NamedTuple):
     cursor: str | None
 
 
-async def _to_info(queue: "Queue", found: messages.Found) -> JobInfo:
+class StoredQueue(Protocol):
+    """What lookups and workers need of a `Queue`."""
+
+    db: Database
+    name: str
+    key: bytes
+    keep_results_ms: int
+    limits: messages.Declared | None
+    policy: messages.Policy
+
+    @property
+    def payloads(self) -> Payloads:
+        """The payloads and results that are stored in chunks."""
+
+    async def counts(self) -> "Counts":
+        """Return the numbers of jobs and workers."""
+
+
+async def _to_info(queue: StoredQueue, found: messages.Found) -> JobInfo:
     payload = await queue.payloads.load(found.payload, f"the payload of job {found.id}")
     result = await queue.payloads.load(found.result, f"the result of job {found.id}")
     return JobInfo(
@@ -78,25 +95,25 @@ async def _to_info(queue: "Queue", found: messages.Found) -> JobInfo:
     )
 
 
-async def stored_job(queue: "Queue", job_id: int) -> messages.Found | None:
+async def stored_job(queue: StoredQueue, job_id: int) -> messages.Found | None:
     """Return a job without decoding it."""
     return _FOUND.decode(await queue.db.executor.read([b"QUORATE.QJOB", queue.key, b"%d" % job_id], "linearizable"))
 
 
-async def find_job(queue: "Queue", job_id: int) -> JobInfo | None:
+async def find_job(queue: StoredQueue, job_id: int) -> JobInfo | None:
     """See `Queue.job`."""
     found = await stored_job(queue, check_integer(job_id, "the id of a job", 1))
     return None if found is None else await _to_info(queue, found)
 
 
-async def list_jobs(queue: "Queue", state: str, count_max: int, cursor: str | None) -> JobPage:
+async def list_jobs(queue: StoredQueue, state: str, count_max: int, cursor: str | None) -> JobPage:
     """See `Queue.jobs`."""
     jobs, cursor = await stored_jobs(queue, state, count_max, cursor)
     return JobPage([await _to_info(queue, job) for job in jobs], cursor)
 
 
 async def stored_jobs(
-    queue: "Queue", state: str, count_max: int, cursor: str | None
+    queue: StoredQueue, state: str, count_max: int, cursor: str | None
 ) -> tuple[list[messages.Found], str | None]:
     """Return a page of jobs without decoding them, and the cursor of the next one."""
     if state not in _LISTED:
@@ -117,7 +134,7 @@ async def stored_jobs(
             return jobs, position.hex() or None
 
 
-async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: float | None) -> Any:
+async def wait_for_result(queue: StoredQueue, job_id: int, kind: Any, timeout_s: float | None) -> Any:
     """See `Queue.result`."""
     title = f"job {check_integer(job_id, 'the id of a job', 1)} of the queue {queue.name!r}"
     check_type(kind, f"the result of {title}")
@@ -139,7 +156,7 @@ async def wait_for_result(queue: "Queue", job_id: int, kind: Any, timeout_s: flo
     return decode(result, kind, f"the result of {title}", find_subclasses=True)
 
 
-async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:
+async def _wait_for_end(queue: StoredQueue, job_id: int) -> messages.Found | None:
     db, key = queue.db, messages.job_key(queue.key, job_id)
     while not db.is_closed:
         with contextlib.suppress(*OUTAGES):
@@ -151,3 +168,19 @@ async def _wait_for_end(queue: "Queue", job_id: int) -> messages.Found | None:
                 return found
         await asyncio.sleep(RETRY_S)
     raise Stopped(f"the database was closed; job {job_id} of the queue {queue.name!r} continues")
+
+
+class Counts(NamedTuple):
+    """The numbers of jobs by state, and of workers."""
+
+    # Including those that wait for a limit, and due ones that no worker has seen yet.
+    ready: int
+    # Not due yet, or waiting for a retry.
+    delayed: int
+    # Behind another job of their turn.
+    blocked: int
+    running: int
+    failed: int
+    # Since the queue was first used.
+    done: int
+    workers: int

@@ -13,7 +13,7 @@ from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.objects.payloads import Payloads
-from quorate.services.queues.lookup import JobInfo, JobPage, find_job, list_jobs, wait_for_result
+from quorate.services.queues.lookup import Counts, JobInfo, JobPage, find_job, list_jobs, wait_for_result
 from quorate.services.queues.puts import send_put
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.telemetry import observe, traceparent
@@ -60,22 +60,6 @@ def _to_limit(limit: Limit | None, what: str) -> messages.Limit | None:
         for name, count in (("concurrency", limit.concurrency), ("rate", limit.rate))
     )
     return messages.Limit(concurrency, rate, _to_ms(limit.per, "per", 0.001) if rate else 0)
-
-
-class Counts(NamedTuple):
-    """The numbers of jobs by state, and of workers."""
-
-    # Including those that wait for a limit, and due ones that no worker has seen yet.
-    ready: int
-    # Not due yet, or waiting for a retry.
-    delayed: int
-    # Behind another job of their turn.
-    blocked: int
-    running: int
-    failed: int
-    # Since the queue was first used.
-    done: int
-    workers: int
 
 
 class FailedJob(NamedTuple):

@@ -148,6 +148,8 @@ async def unschedule(db: Database, name: str) -> bool:
 class Schedule(Worker):
     """A worker that stores its plan, and then runs ticks of whichever plan was stored last."""
 
+    queue: Queue
+
     on_refusal = "skip"
 
     def __init__(

@@ -7,7 +7,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
@@ -23,14 +23,11 @@ from quorate.kernel.errors import (
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
-from quorate.services.queues.lookup import NOT_RETURNED, stored_job
+from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue, stored_job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, decode
-
-if TYPE_CHECKING:
-    from quorate.services.queues.queue import Queue
 
 log = logging.getLogger("quorate.queues")
 
@@ -118,7 +115,7 @@ class Worker(Stoppable):
     _is_overseen = True
 
     def __init__(
-        self, queue: "Queue", handler: Handler, concurrency: int, lease_s: float, timeout_s: float | None = None
+        self, queue: StoredQueue, handler: Handler, concurrency: int, lease_s: float, timeout_s: float | None = None
     ) -> None:
         queue.db.lock(queue.key, lease=lease_s)  # raises now if the lease is invalid
         check_handler(handler, 1)

@@ -152,6 +152,12 @@ class Service:
         }
 
 
+def service_of(db: Database, name: str, zone: str) -> Service:
+    """Return the one object that a client has for a service and a zone."""
+    known: dict[tuple[str, str], Service] = db.extensions.setdefault("services", {})
+    return known.get((name, zone)) or known.setdefault((name, zone), Service(db, name, zone))
+
+
 def _is_failure(error: Exception) -> bool:
     failures = (Unreachable, Overloaded, TimedOut, ConnectionLost, Stopped)
     return isinstance(error, failures) and not isinstance(error, Rejected)

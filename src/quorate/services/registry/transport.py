@@ -2,13 +2,12 @@
 
 import contextlib
 import math
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Final, Protocol
 
 from quorate.kernel.errors import Unreachable, UsageError
-from quorate.resilience import Rejected, deadline_headers, remaining
-from quorate.services.registry.balancer import Target
-from quorate.services.registry.service import Service
+from quorate.resilience import Policy, Rejected, deadline_headers, remaining
+from quorate.services.registry.balancer import Balancer, Target
 from quorate.services.rpc.channels import CONNECT_S_MAX
 from quorate.services.rpc.wire import TIMEOUT_S_MAX, TIMEOUT_S_MIN
 from quorate.services.telemetry import observe, trace_headers
@@ -23,6 +22,16 @@ _IDEMPOTENT: Final = ("GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE")
 _RETRIED_STATUSES: Final = (502, 503, 504)
 # A retry needs a connection while the failed response still holds one, so a full pool could block all requests.
 _LIMITS: Final = httpx.Limits(max_connections=None, max_keepalive_connections=100)
+
+
+class _Service(Protocol):
+    name: str
+    _balancer: Balancer
+
+    async def load(self) -> object: ...
+    def _policies(
+        self, attempts: int, timeout_s: float, is_failure: Callable[[Exception], bool]
+    ) -> dict[bool, Policy]: ...
 
 
 class _ServerError(Exception):
@@ -44,7 +53,7 @@ def _may_retry(error: Exception) -> bool:
 class _Exchange:
     """The attempts of one request."""
 
-    def __init__(self, service: Service, request: httpx.Request, sticky: str) -> None:
+    def __init__(self, service: _Service, request: httpx.Request, sticky: str) -> None:
         # A body that is produced while it is sent cannot be sent again.
         self.is_idempotent = request.method in _IDEMPOTENT and isinstance(request.stream, httpx.ByteStream)
         # They stay open until the end, because the last one is the result if no later attempt gets a response.
@@ -88,7 +97,7 @@ def _errors_of_httpx() -> Iterator[None]:
 class AsyncTransport(httpx.AsyncBaseTransport):
     """See `Service.transport`."""
 
-    def __init__(self, service: Service, attempts: int, sticky: str, inner: httpx.AsyncBaseTransport | None) -> None:
+    def __init__(self, service: _Service, attempts: int, sticky: str, inner: httpx.AsyncBaseTransport | None) -> None:
         self._service, self._sticky, self._inner = service, sticky, inner or httpx.AsyncHTTPTransport(limits=_LIMITS)
         self._policies = service._policies(attempts, TIMEOUT_S_MAX, _may_retry)
 
@@ -118,7 +127,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
 class SyncTransport(httpx.BaseTransport):
     """See `Service.sync_transport`."""
 
-    def __init__(self, service: Service, attempts: int, sticky: str, inner: httpx.BaseTransport | None) -> None:
+    def __init__(self, service: _Service, attempts: int, sticky: str, inner: httpx.BaseTransport | None) -> None:
         self._service, self._sticky, self._inner = service, sticky, inner or httpx.HTTPTransport(limits=_LIMITS)
         self._policies = service._policies(attempts, TIMEOUT_S_MAX, _may_retry)
 

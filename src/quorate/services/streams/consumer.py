@@ -10,9 +10,9 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
-from quorate.client import Contender, Held, Transaction, current_work
+from quorate.client import Contender, Database, Held, Transaction, current_work
 from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
@@ -20,11 +20,8 @@ from quorate.services.queues.handlers import check_handler, payload_type
 from quorate.services.queues.worker import Drop
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import Stoppable, worker_threads
-from quorate.services.streams.events import Event, Record, read_page
+from quorate.services.streams.events import Event, GroupCounts, Record, read_page
 from quorate.services.telemetry import observe
-
-if TYPE_CHECKING:
-    from quorate.services.streams.stream import Stream
 
 log = logging.getLogger("quorate.streams")
 
@@ -35,10 +32,22 @@ _BACKOFF_S_MAX: Final = 60
 _SAVE_S: Final = 1.0
 
 
+class _Stream(Protocol):
+    db: Database
+    name: str
+    prefix: str
+    partition_count: int
+    _keep_ms: int
+
+    def group_key(self, group: str) -> str: ...
+    async def declare(self) -> None: ...
+    async def counts(self, group: str) -> GroupCounts: ...
+
+
 class Consumer(Stoppable):
     """Handles its share of the partitions in the background, through any outage, until `stop` or `close`."""
 
-    def __init__(self, stream: "Stream", group: str, handler: Handler, lease_s: float) -> None:
+    def __init__(self, stream: _Stream, group: str, handler: Handler, lease_s: float) -> None:
         check_handler(handler, 1)
         self.stream = stream
         self.group = group

@@ -83,3 +83,12 @@ async def read_page(db: Database, prefix: str, partition: int, position: int, ke
     args = [b"QUORATE.EREAD", prefix.encode(), b"%d" % partition, key.encode(), b"%d" % position]
     partition, end, rows = await db.executor.read(args, "linearizable")
     return Page([Record(partition, int(name.removesuffix(b"-0")), *fields[1::2]) for name, fields in rows], end)
+
+
+class GroupCounts(NamedTuple):
+    """The events of a stream, as one consumer group sees them."""
+
+    handled: int
+    waiting: int
+    # Removed by the retention before the group had handled them.
+    lost: int

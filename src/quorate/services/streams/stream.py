@@ -3,27 +3,18 @@
 # ruff: noqa: A002  `id` is the usual name of this argument
 
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.streams.consumer import Consumer, Handler
-from quorate.services.streams.events import StoredEvent, read_page
+from quorate.services.streams.events import GroupCounts, StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.values import Span, check_integer, check_name, encode, to_seconds
 
 PARTITION_COUNT_MAX: Final = 256
 BATCH_COUNT_MAX: Final = 1_000
-
-
-class GroupCounts(NamedTuple):
-    """The events of a stream, as one consumer group sees them."""
-
-    handled: int
-    waiting: int
-    # Removed by the retention before the group had handled them.
-    lost: int
 
 
 def _optional(name: str | None, what: str) -> str:

@@ -7,7 +7,6 @@ import itertools
 import logging
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from types import SimpleNamespace
 from typing import (
     Any,
     Final,
@@ -31,16 +30,16 @@ from quorate.services.workflows import arguments
 from quorate.services.workflows.argument_digests import digest_of
 from quorate.services.workflows.code_digests import code_digest
 from quorate.services.workflows.history import NULL, Event, Paused, to_data
-from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.interpreter import Interpreter, WorkflowBase, current
 from quorate.services.workflows.observers import Observer, check_observers
 from quorate.services.workflows.operations import (
     Branch,
     Call,
     Continued,
     Operation,
+    StepBase,
     Wait,
     _current,
-    current,
     is_replaying,
 )
 from quorate.services.workflows.records import HEARTBEAT_S_MAX, STEPS_PREFIX, check_workflow_name
@@ -62,67 +61,6 @@ logger: Final = logging.getLogger("quorate.workflows.code")
 logger.addFilter(lambda _record: not is_replaying())
 
 
-class _Definition:
-    def __init__(self, function: Callable[..., Any], name: str | None) -> None:
-        functools.update_wrapper(typing.cast("Any", self), function, updated=())
-        self.function = function
-        self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
-        self._signature = inspect.signature(function)
-        self._is_checked = False
-        # The number of positional arguments and the keywords of the last call that fitted.
-        self._fitting_shape: tuple[object, ...] = ()
-        with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
-            self._check_result_type()
-
-    def _check_result_type(self) -> None:
-        if not self._is_checked:
-            check_type(self.result_type, f"the result of {self.name!r}")
-            self._is_checked = True
-
-    @functools.cached_property
-    def _types(self) -> dict[str, Any]:
-        # Evaluated late, because annotations may name classes that are defined after the function.
-        function = self.function.func if isinstance(self.function, functools.partial) else self.function
-        return typing.get_type_hints(function, include_extras=True)
-
-    @functools.cached_property
-    def result_type(self) -> Any:
-        # Alone, because the parameters of a step may name classes that only type checkers import.
-        result = SimpleNamespace(
-            __annotations__={"return": self._signature.return_annotation}, __wrapped__=self.function
-        )
-        is_annotated = self._signature.return_annotation is not self._signature.empty
-        return typing.get_type_hints(result, include_extras=True)["return"] if is_annotated else Any
-
-    def _check_arguments(self, /, *args: object, **options: object) -> None:
-        if (shape := (len(args), *options)) == self._fitting_shape:
-            return
-        try:
-            self._signature.bind(*args, **options)
-        except TypeError as cause:
-            raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
-        self._fitting_shape = shape
-
-    def _encode_call(self, args: Sequence[object], kwargs: Mapping[str, object] | None) -> msgspec.Raw:
-        what = f"the arguments of {self.name!r}"
-
-        def to_json(value: object, name: str) -> msgspec.Raw:
-            return to_data(value, what, self._types.get(name, Any))
-
-        self._check_arguments(*args, **(kwargs or {}))
-        data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
-        self._decode_call(data)
-        return data
-
-    def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
-        def from_json(value: msgspec.Raw, name: str) -> Any:
-            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
-
-        args, kwargs = arguments.unpack(data)
-        self._check_arguments(*args, **kwargs)
-        return arguments.convert(self._signature, args, kwargs, from_json)
-
-
 class StepOptions(TypedDict, total=False):
     """The options of `step`."""
 
@@ -136,7 +74,7 @@ class StepOptions(TypedDict, total=False):
     workers: str
 
 
-class Step(_Definition, Generic[P, T]):
+class Step(StepBase, Generic[P, T]):
     """A function whose result is recorded. Only a workflow can call it; tests can call its `function`."""
 
     def __init__(
@@ -226,10 +164,8 @@ def step(function: Any = None, /, **options: Any) -> Any:
     return functools.partial(Step, **options) if function is None else Step(function, **options)
 
 
-class Workflow(_Definition, Generic[T, P]):
+class Workflow(WorkflowBase, Generic[T, P]):
     """A function that continues after its process has stopped."""
-
-    _runs_sent_steps = False
 
     def __init__(
         self,
@@ -423,7 +359,7 @@ def answer(name: str, function: Callable[..., object]) -> None:
 
 def continue_as_new(*args: object, **kwargs: object) -> NoReturn:
     """Begin this run again with other arguments and an empty history. Its earlier steps are never undone."""
-    raise Continued(current().workflow._encode_in_run(args, kwargs))
+    raise Continued(typing.cast("AnyWorkflow", current().workflow)._encode_in_run(args, kwargs))
 
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:

@@ -14,11 +14,12 @@ import threading
 import traceback
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.isolation import use_of_asyncio, without_event_loop
 from quorate.services.values import decode
 from quorate.services.workflows.argument_digests import context_digests
 from quorate.services.workflows.history import (
@@ -32,12 +33,21 @@ from quorate.services.workflows.history import (
     Undo,
     to_data,
 )
-from quorate.services.workflows.isolation import use_of_asyncio, without_event_loop
-from quorate.services.workflows.operations import Branch, Call, Condition, Continued, Operation, Update, Wait, _current
+from quorate.services.workflows.observers import Observer
+from quorate.services.workflows.operations import (
+    Branch,
+    Call,
+    Condition,
+    Continued,
+    Operation,
+    StepBase,
+    Update,
+    Wait,
+    _current,
+    running,
+)
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS, ReplayCheck
-
-if TYPE_CHECKING:
-    from quorate.services.workflows.definitions import AnyWorkflow, Step
+from quorate.services.workflows.typed_functions import Definition
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -52,11 +62,28 @@ _TOO_LONG: Final = (
 _CANCELLED: Final = Error("Cancelled", "the run was cancelled")
 
 
+class WorkflowBase(Definition):
+    """What the interpreter needs of a `Workflow`."""
+
+    pause_on: type[Exception] | tuple[type[Exception], ...]
+    observers: Sequence[Observer]
+    _runs_sent_steps = False
+
+    @property
+    def _code_digest(self) -> str:
+        raise NotImplementedError
+
+
+def current(*, only_reads: bool = False) -> "Interpreter":
+    """Return the interpreter that runs the calling code."""
+    return cast("Interpreter", running(only_reads=only_reads))
+
+
 class Interpreter:
     """The state of one run. Creating it replays the history, unless that is deferred; `close` must follow."""
 
     def __init__(
-        self, workflow: "AnyWorkflow", history: Sequence[Event], *, is_silent: bool = False, is_deferred: bool = False
+        self, workflow: WorkflowBase, history: Sequence[Event], *, is_silent: bool = False, is_deferred: bool = False
     ) -> None:
         self.workflow = workflow
         self.history = list(history)
@@ -474,7 +501,7 @@ class Interpreter:
                 awaited._waiters.pop(branch, None)
             self._ready.append(branch)
 
-    async def _run_workflow(self, workflow: "AnyWorkflow") -> msgspec.Raw:
+    async def _run_workflow(self, workflow: WorkflowBase) -> msgspec.Raw:
         try:
             args, kwargs = workflow._decode_call(self.history[0].data)
         except Exception as error:
@@ -496,7 +523,7 @@ class Interpreter:
                 if isinstance(call, Call) and call.step.undo:
                     await self._undo(call, call.step.undo)
 
-    async def _undo(self, call: Call[Any], undo: "Step[..., Any]") -> None:
+    async def _undo(self, call: Call[Any], undo: StepBase) -> None:
         for count in itertools.count():
             operation, data = undo._place(Call(undo, call.arguments, call))
             again = f"-{count}" if count and operation._sent else ""  # the run of the child that has failed is kept

@@ -3,23 +3,31 @@
 import contextvars
 import inspect
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.services.workflows.history import NULL, Event, EventType, Kind
-
-if TYPE_CHECKING:
-    from quorate.services.workflows.definitions import Step
-    from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.typed_functions import Definition
 
 T_co = TypeVar("T_co", covariant=True)
 
-_current: contextvars.ContextVar["Interpreter | None"] = contextvars.ContextVar("workflow", default=None)
+
+class _Interpreter(Protocol):
+    _is_closed: bool
+    _is_checking: bool
+
+    @property
+    def is_replaying(self) -> bool: ...
+    def abandon(self, operation: "Operation[Any]", /) -> None: ...
+    def rejoin(self, operations: "Sequence[Operation[Any]]", /) -> bool: ...
 
 
-def current(*, only_reads: bool = False) -> "Interpreter":
+_current: contextvars.ContextVar[_Interpreter | None] = contextvars.ContextVar("workflow", default=None)
+
+
+def running(*, only_reads: bool = False) -> _Interpreter:
     """Return the interpreter that runs the calling code."""
     if (interpreter := _current.get()) is None or interpreter._is_closed:
         raise UsageError("only the code of a @workflow can call this; start a workflow with db.start(…)")
@@ -69,11 +77,11 @@ class Operation(Generic[T_co]):
 
     def cancel(self) -> None:
         """Abandon the operation. A step runs until its end or its next heartbeat; a child is cancelled."""
-        current().abandon(self)
+        running().abandon(self)
 
     def __await__(self) -> Generator[Any, None, T_co]:
         if self._has_lost and not self.is_done:
-            current().rejoin([self])
+            running().rejoin([self])
         if not self.is_done:
             yield Wait([self])
         if self.error is not None:
@@ -140,10 +148,24 @@ class Condition(Operation[bool]):
         return bool(value)
 
 
+class StepBase(Definition):
+    """What the interpreter and workers need of a `Step`."""
+
+    attempts: int
+    delays_s: list[float]
+    retry_on: type[Exception] | tuple[type[Exception], ...]
+    timeout_s: float
+    heartbeat_s: float | None
+    undo: "StepBase | None"
+
+    def _place(self, call: "Call[Any]") -> tuple[Operation[Any], msgspec.Raw]:
+        raise NotImplementedError
+
+
 class Call(Operation[T_co]):
     """The call of a step, or of the step that undoes another call."""
 
-    def __init__(self, step: "Step[..., T_co]", arguments: Any, undoes: "Call[Any] | None" = None) -> None:
+    def __init__(self, step: StepBase, arguments: Any, undoes: "Call[Any] | None" = None) -> None:
         super().__init__("undo" if undoes else "step", step.name, step.result_type)
         self.step = step
         # Positional and keyword arguments.

@@ -3,14 +3,12 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.kernel.errors import TooLarge
 from quorate.services.attempts import WorkAttempt
 from quorate.services.values import encode
-
-if TYPE_CHECKING:
-    from quorate.services.workflows.definitions import Step
+from quorate.services.workflows.operations import StepBase
 
 PROGRESS_BYTES_MAX: Final = 16 * 1024
 
@@ -49,7 +47,7 @@ class Pulse:
         self.stop_reason = self.stop_reason or reason
 
     @contextlib.asynccontextmanager
-    async def limit(self, step: "Step[..., Any]", on_overdue: Callable[[], None] | None = None) -> AsyncIterator[None]:
+    async def limit(self, step: "StepBase", on_overdue: Callable[[], None] | None = None) -> AsyncIterator[None]:
         """Cancel a block and raise TimeoutError when it takes too long, or has no heartbeat for too long."""
         loop, started_at = self._loop, self._loop.time()
         self._beat_at, reason = started_at, ""

@@ -8,9 +8,10 @@ import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_name, decode, to_seconds
-from quorate.services.workflows.definitions import _Definition
 from quorate.services.workflows.history import Event, to_data
-from quorate.services.workflows.operations import Condition, Operation, Update, current
+from quorate.services.workflows.interpreter import current
+from quorate.services.workflows.operations import Condition, Operation, Update
+from quorate.services.workflows.typed_functions import Definition
 
 
 def wait_until(condition: Callable[[], object], *, within: Span | None = None, name: str = "wait") -> Operation[bool]:
@@ -35,7 +36,7 @@ def on_update(name: str, function: Callable[..., object]) -> None:
     context = contextvars.copy_context()
 
     async def call(data: msgspec.Raw) -> msgspec.Raw:
-        handler, what = _Definition(function, name), f"the result of {name!r}"
+        handler, what = Definition(function, name), f"the result of {name!r}"
         args, kwargs = handler._decode_call(data)
         value = function(*args, **kwargs)
         result = to_data(await value if inspect.isawaitable(value) else value, what, handler.result_type)

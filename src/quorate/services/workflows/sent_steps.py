@@ -14,7 +14,8 @@ import msgspec
 from quorate.kernel.errors import BadPayload, UsageError
 from quorate.services.values import decode
 from quorate.services.workflows.definitions import AnyWorkflow, Step, Workflow
-from quorate.services.workflows.operations import Call, current
+from quorate.services.workflows.interpreter import current
+from quorate.services.workflows.operations import Call
 from quorate.services.workflows.records import STEPS_PREFIX
 
 
@@ -39,7 +40,7 @@ def _workflow_of(workers: str, steps: dict[str, Step[..., Any]]) -> AnyWorkflow:
             decoded = step._decode_call(msgspec.Raw(arguments))
             if original is not None:
                 undone_name, path, result = original
-                undone = Call(steps.get(undone_name, step), None)
+                undone = Call[Any](steps.get(undone_name, step), None)
                 kind = undone._result_type if undone_name in steps else Any
                 undone.path, undone.has_succeeded = path, result is not None
                 undone._value = result and decode(result.encode(), kind, f"the result of {undone_name!r}")

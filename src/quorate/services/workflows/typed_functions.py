@@ -1,0 +1,80 @@
+"""What steps and workflows have in common: a name, and the types of their arguments and results."""
+
+import contextlib
+import functools
+import inspect
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from quorate.kernel.errors import UsageError
+from quorate.services.values import check_name, check_type, decode
+from quorate.services.workflows import arguments
+from quorate.services.workflows.history import to_data
+
+
+class Definition:
+    """A function whose arguments and result are stored."""
+
+    def __init__(self, function: Callable[..., Any], name: str | None) -> None:
+        functools.update_wrapper(typing.cast("Any", self), function, updated=())
+        self.function = function
+        self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
+        self._signature = inspect.signature(function)
+        self._is_checked = False
+        # The number of positional arguments and the keywords of the last call that fitted.
+        self._fitting_shape: tuple[object, ...] = ()
+        with contextlib.suppress(NameError):  # the annotation may name a later class; then the first call checks it
+            self._check_result_type()
+
+    def _check_result_type(self) -> None:
+        if not self._is_checked:
+            check_type(self.result_type, f"the result of {self.name!r}")
+            self._is_checked = True
+
+    @functools.cached_property
+    def _types(self) -> dict[str, Any]:
+        # Evaluated late, because annotations may name classes that are defined after the function.
+        function = self.function.func if isinstance(self.function, functools.partial) else self.function
+        return typing.get_type_hints(function, include_extras=True)
+
+    @functools.cached_property
+    def result_type(self) -> Any:
+        """The annotation of the result."""
+        # Alone, because the parameters of a step may name classes that only type checkers import.
+        result = SimpleNamespace(
+            __annotations__={"return": self._signature.return_annotation}, __wrapped__=self.function
+        )
+        is_annotated = self._signature.return_annotation is not self._signature.empty
+        return typing.get_type_hints(result, include_extras=True)["return"] if is_annotated else Any
+
+    def _check_arguments(self, /, *args: object, **options: object) -> None:
+        if (shape := (len(args), *options)) == self._fitting_shape:
+            return
+        try:
+            self._signature.bind(*args, **options)
+        except TypeError as cause:
+            raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
+        self._fitting_shape = shape
+
+    def _encode_call(self, args: Sequence[object], kwargs: Mapping[str, object] | None) -> msgspec.Raw:
+        what = f"the arguments of {self.name!r}"
+
+        def to_json(value: object, name: str) -> msgspec.Raw:
+            return to_data(value, what, self._types.get(name, Any))
+
+        self._check_arguments(*args, **(kwargs or {}))
+        data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
+        self._decode_call(data)
+        return data
+
+    def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
+        def from_json(value: msgspec.Raw, name: str) -> Any:
+            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
+
+        args, kwargs = arguments.unpack(data)
+        self._check_arguments(*args, **kwargs)
+        return arguments.convert(self._signature, args, kwargs, from_json)

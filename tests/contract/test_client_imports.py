@@ -1,0 +1,33 @@
+"""A process that only connects loads little, and no application loads the code of a node."""
+
+import asyncio
+import subprocess
+import sys
+
+from quorate.api import Member, open_member
+
+OF_THE_NODE = {"lmdb", "lupa", *(f"quorate.{name}" for name in ("store", "storage", "protocols", "server", "sim"))}
+PROGRAM = """
+import sys, quorate.sync
+with quorate.sync.connect(sys.argv[1]) as db:
+    db.put("a", "1")
+    assert db.get("a") == b"1"
+    print(*sys.modules)
+    import quorate.sql
+    app = quorate.App(sys.argv[1])
+    db.queue("mails").put(1)
+    quorate.sql.open(db, "shop").execute("CREATE TABLE orders (id)")
+    print(*sys.modules)
+"""
+
+
+def test_a_client_loads_only_the_client():
+    async def run():
+        async with open_member(Member, ":memory:", password="secret") as member:
+            url = "quorate://default:secret@{}:{}".format(*member.server.redis_address)
+            return await asyncio.to_thread(subprocess.check_output, [sys.executable, "-c", PROGRAM, url], text=True)
+
+    for_keys, for_all = (set(line.split()) for line in asyncio.run(run()).splitlines())
+
+    assert sum(name.startswith("quorate") for name in for_keys) <= 120
+    assert not for_all & OF_THE_NODE

@@ -1,0 +1,74 @@
+"""The structure that `make layers` cannot express."""
+
+import graphlib
+import inspect
+import subprocess
+import sys
+
+import grimp
+import pytest
+
+from quorate.api import SyncDatabase
+from quorate.api.blocking.services import SyncServices
+from quorate.common.commands import Command, Hold, transaction
+from quorate.common.key_positions import POSITIONS, routing_keys
+from quorate.moved import MOVED
+from quorate.services import Client
+from quorate.services.methods import ServiceMethods
+from quorate.store import COMMANDS, named_keys
+from quorate.store.commands import stored_keys
+
+
+@pytest.fixture(scope="module")
+def imports():
+    """Also those inside functions and below TYPE_CHECKING."""
+    graph = grimp.build_graph("quorate", cache_dir=None)
+    return {name: graph.find_modules_directly_imported_by(name) - {name} for name in graph.modules}
+
+
+def test_no_files_import_each_other_in_a_circle(imports):
+    assert len(list(graphlib.TopologicalSorter(imports).static_order())) == len(imports) > 1000
+
+
+def test_no_module_is_hidden_by_an_old_path(imports):
+    assert [old for old in MOVED if f"quorate.{old}" in imports] == []
+
+
+@pytest.mark.parametrize(("offered", "defined"), [(Client, ServiceMethods), (SyncDatabase, SyncServices)])
+def test_a_client_has_the_methods_of_all_services(offered, defined):
+    methods = {name: one for name, one in inspect.getmembers(defined) if not name.startswith("__")}
+
+    assert {name: getattr(offered, name) for name in methods} == methods
+
+
+@pytest.mark.parametrize(
+    "check",
+    [
+        "'attempts' in inspect.signature(inspect.getattr_static(SyncDatabase, 'queue')).parameters",
+        "hasattr(mock.create_autospec(Client).start, 'assert_awaited')",
+        "'workflow_worker(self, *workflows' in pydoc.plaintext.document(SyncDatabase)",
+    ],
+)
+def test_tools_see_the_methods_of_services_before_their_first_use(check):
+    program = f"""if True:
+        import inspect, pydoc, sys
+        from unittest import mock
+        from quorate.services import Client
+        from quorate.sync import SyncDatabase
+        print("quorate.services.methods" in sys.modules, {check})"""
+
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False True\n"
+
+
+def test_clients_and_nodes_find_keys_at_the_same_positions():
+    declared = {
+        name: (spec.first_key, spec.last_key, spec.step, spec.count_at, spec.names_tenure)
+        for name, spec in COMMANDS.items()
+    }
+    assert declared == POSITIONS
+
+    for rest in ("", "a", "2 2 a b c", "STREAMS a b 0 0", "GROUP streams c STREAMS a >"):
+        calls = [Command(0, [name, *rest.encode().split()]) for name in COMMANDS]
+        for call in [*calls, transaction(0, [(0, b"watched", 1)], calls, [Hold(b"lock", 1)])]:
+            assert routing_keys(call.args) == named_keys(call)
+            assert routing_keys(call.args, with_locks=False) == stored_keys(call)
