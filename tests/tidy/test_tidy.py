@@ -12,7 +12,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "quorate"
-PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "protocols", "check")
+PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocols", "check")
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "workers."),
     *(
