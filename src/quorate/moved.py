@@ -28,6 +28,8 @@ MOVED: Final = {
     "protocols.transactions.values": "common.range_values",
     "services.registry.sigterm": "services.sigterm",
     "services.workflows.isolation": "services.isolation",
+    **_each("sql", "sql.tables", "commits connection engine joined_tables migration plans schema work"),
+    "sql.errors": "common.sql_errors",
     **_each("store", "common", "bodies caller limits reply slots subscriptions"),
     "store.commands.numbers": "common.numbers",
     "store.leaderless.options": "common.options",

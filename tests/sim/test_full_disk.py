@@ -155,7 +155,7 @@ def test_tables_in_ranges_delete_and_drop_also_in_several_steps(monkeypatch):
             await bed.in_thread(db, execute(f"INSERT INTO {name} {ROWS.format(50, 9)}"))
         await make_short(bed.cluster)
         monkeypatch.setattr(transaction, "KEY_COUNT_MAX", 20)
-        monkeypatch.setattr(quorate.sql.commits, "_PART_KEY_COUNT", 10)
+        monkeypatch.setattr(quorate.sql.tables.commits, "_PART_KEY_COUNT", 10)
         for text in ("DELETE FROM t WHERE n = 1", "DELETE FROM t WHERE n > 3", "DROP TABLE large"):
             await bed.in_thread(db, execute(text))
         assert await bed.in_thread(db, execute("SELECT n FROM t")) == [(2,), (3,)]

@@ -17,7 +17,7 @@ from quorate.lab.campaigns.cluster import SimCluster
 from quorate.protocols.transactions import END, Scan, versions
 from quorate.server import Keyspace, Placement
 from quorate.sim import World
-from quorate.sql import commits
+from quorate.sql.tables import commits
 from tests.sim.test_ranges import simulated
 
 pytestmark = pytest.mark.slow

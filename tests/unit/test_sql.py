@@ -12,7 +12,7 @@ import pytest
 import quorate.sync
 from quorate import sql
 from quorate.protocols.transactions import encode_ordered as encode
-from quorate.sql import migration, work
+from quorate.sql.tables import migration, work
 from tests.searches import sized
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -23,7 +23,7 @@ def outcome(function, *args):
     try:
         return function(*args)
     except Exception as error:
-        return type(error), str(error), getattr(error, "sqlite_errorname", None)
+        return type(error).__name__, str(error), getattr(error, "sqlite_errorname", None)
 
 
 def state(cursor):

@@ -14,8 +14,8 @@ from quorate.kernel.errors import Unreachable
 from quorate.protocols.transactions import Versions
 from quorate.protocols.transactions import encode_ordered as encode
 from quorate.server.ranges import gateway
-from quorate.sql import commits, work
-from quorate.sql.schema import Schema
+from quorate.sql.tables import commits, work
+from quorate.sql.tables.schema import Schema
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

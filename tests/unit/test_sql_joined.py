@@ -169,7 +169,7 @@ def outcome(sql, step):
         else:
             result = (sql.executescript if ";" in step else sql.execute)(step).fetchall()
     except sqlite3.Error as error:
-        result = type(error), str(error)
+        result = type(error).__name__, str(error)
     return result, sql.in_transaction
 
 

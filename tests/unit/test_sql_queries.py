@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sync
 from quorate import sql
-from quorate.sql import work
+from quorate.sql.tables import work
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

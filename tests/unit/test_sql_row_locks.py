@@ -448,7 +448,7 @@ USES = {
 def test_one_connection_gets_the_rows_and_errors_of_sqlite3(site, use, begins):
     def outcome(sql):
         error = site.pool.submit(USES[use], sql).exception()
-        return type(error), sql.in_transaction, sql.execute("SELECT * FROM t").fetchall()
+        return type(error).__name__, sql.in_transaction, sql.execute("SELECT * FROM t").fetchall()
 
     with contextlib.closing(sqlite3.connect(":memory:", isolation_level=begins, check_same_thread=False)) as real:
         real.executescript(SCHEMA)

@@ -147,9 +147,8 @@ class _Root(_Group):
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Fit the help into 24 lines of 80 columns, and import no command for it."""
-        echo(
-            f"Usage: {ctx.command_path} COMMAND [--help] | --version | --install-completion\n{fill(self.help or '', 80)}\n"
-        )
+        echo(f"Usage: {ctx.command_path} COMMAND [--help] | --version | --install-completion")
+        echo(f"{fill(self.help or '', 80)}\n")
         for name, (summary, _) in _COMMANDS.items():
             echo(f"  {name:<11}{summary}")
 

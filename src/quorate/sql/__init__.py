@@ -1,10 +1,7 @@
 """SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
-from quorate.sql.asynchronous import AsyncDatabase, open_async
-from quorate.sql.connection import Connection, Cursor
-from quorate.sql.database_script import DatabaseScript, Shell, reported
-from quorate.sql.databases import Database, drop, joined_sources, names, open, parse_url, shared_client  # noqa: A004
-from quorate.sql.errors import (
+from quorate.common import sql_errors as errors  # noqa: F401  (the module was here in earlier releases)
+from quorate.common.sql_errors import (
     CommitUnknown,
     DatabaseError,
     DataError,
@@ -21,9 +18,13 @@ from quorate.sql.errors import (
     StatementTimeout,
     Warning,  # noqa: A004  (PEP 249 requires the name)
 )
+from quorate.sql.asynchronous import AsyncDatabase, open_async
+from quorate.sql.database_script import DatabaseScript, Shell, reported
+from quorate.sql.databases import Database, drop, joined_sources, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.files import copy_database, export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
+from quorate.sql.tables.connection import Connection, Cursor
 from quorate.sql.text import split_statements
 
 apilevel, threadsafety, paramstyle = "2.0", 1, "qmark"

@@ -4,15 +4,15 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any, cast
 
+from quorate.common.sql_errors import CommitUnknown, DatabaseError, ProgrammingError
 from quorate.sql import dbapi
-from quorate.sql.errors import CommitUnknown, DatabaseError, ProgrammingError
 from quorate.sql.script import Script
 from quorate.sql.text import tokens_of
 
 
 def reported(error: sqlite3.Error) -> DatabaseError:
     """Return the error as one of Quorate, whose exit status says whether the commit may have happened."""
-    return (CommitUnknown if isinstance(error, CommitUnknown) else DatabaseError)(str(error))
+    return error if isinstance(error, DatabaseError) else DatabaseError(str(error))
 
 
 class Shell:

@@ -11,6 +11,7 @@ from typing import Final
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError
 from quorate.kernel import describe_binary
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
@@ -254,7 +255,7 @@ def copy_database(source: dbapi.Connection, target: dbapi.Connection, progress: 
 
     def report(status: int, remaining_count: int, page_count: int) -> None:
         if status in (apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED):
-            raise dbapi.with_code(sqlite3.OperationalError("database is locked"), status)
+            raise dbapi.with_code(OperationalError("database is locked"), status)
         if progress is not None:
             progress((page_count - remaining_count) * page_bytes, page_count * page_bytes)
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
-from quorate.sql.schema import Row
+from quorate.sql.tables.schema import Row
 
 _FORMULA_STARTS: Final = ("=", "+", "-", "@")
 

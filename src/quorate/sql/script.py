@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from quorate.common.sql_errors import CommitUnknown, DataError, NotSupportedError, ProgrammingError
 from quorate.kernel.errors import IndefiniteError, QuorateError, UsageError
-from quorate.sql.connection import Connection, Cursor
-from quorate.sql.errors import CommitUnknown, DataError, NotSupportedError, ProgrammingError
+from quorate.sql.tables.connection import Connection, Cursor
 from quorate.sql.text import is_unfinished, split_statements, tokens_of, words_of
 
 # What a dump of SQLite has for its query planner.

@@ -6,7 +6,7 @@ from typing import Final
 
 import apsw
 
-from quorate.sql.errors import ProgrammingError, unsupported
+from quorate.common.sql_errors import ProgrammingError, unsupported
 
 # SQLite takes a byte order mark for white space; `cat` leaves one between two scripts.
 _TOKEN: Final = re.compile(

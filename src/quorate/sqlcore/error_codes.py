@@ -1,10 +1,11 @@
 """Gives errors the attributes that those of `sqlite3` have."""
 
-import sqlite3
 import tempfile
 from typing import TypeVar
 
 import apsw
+
+from quorate.common.sql_errors import OperationalError
 
 AnyError = TypeVar("AnyError", bound=Exception)
 
@@ -22,4 +23,4 @@ def temporary_failure(cause: Exception, directory: str | None = None) -> Excepti
         f"a temporary file in {directory or tempfile.tempdir or 'the temporary directory'} on this machine cannot be "
         f"written: {cause}; free space there, or set TMPDIR"
     )
-    return with_code(sqlite3.OperationalError(text), apsw.SQLITE_IOERR)
+    return with_code(OperationalError(text), apsw.SQLITE_IOERR)

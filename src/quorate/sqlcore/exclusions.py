@@ -4,12 +4,12 @@ Triggers check each written row. A replay runs no triggers, so it runs their que
 that has the constraint's name has the parts that must be equal, and writers lock its entries as if it were unique.
 """
 
-import sqlite3
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 import apsw
 
+from quorate.common.sql_errors import IntegrityError
 from quorate.sqlcore.error_codes import with_code
 from quorate.sqlcore.tokens import Tokens
 
@@ -37,7 +37,7 @@ class Exclusion(NamedTuple):
 
     def error(self) -> Exception:
         """Return the error that its triggers have."""
-        return with_code(sqlite3.IntegrityError(self.message), apsw.SQLITE_CONSTRAINT_TRIGGER)
+        return with_code(IntegrityError(self.message), apsw.SQLITE_CONSTRAINT_TRIGGER)
 
 
 @lru_cache(256)

@@ -3,6 +3,15 @@
 import sqlite3
 from typing import Final, NamedTuple
 
+from quorate.common.sql_errors import (
+    DataError,
+    IntegrityError,
+    InternalError,
+    NotSupportedError,
+    OperationalError,
+    ProgrammingError,
+)
+
 
 class SqlType(NamedTuple):
     """A type. The name of an array ends in `[]`, and its modifiers are those of its elements."""
@@ -44,17 +53,17 @@ FLOAT8: Final = SqlType("float8")
 TEXT: Final = SqlType("text")
 
 _ERRORS: Final = {
-    "0A": sqlite3.NotSupportedError,
-    "21": sqlite3.ProgrammingError,
-    "22": sqlite3.DataError,
-    "23": sqlite3.IntegrityError,
-    "2B": sqlite3.InternalError,
-    "42": sqlite3.ProgrammingError,
+    "0A": NotSupportedError,
+    "21": ProgrammingError,
+    "22": DataError,
+    "23": IntegrityError,
+    "2B": InternalError,
+    "42": ProgrammingError,
 }
 
 
 def sql_error(sqlstate: str, text: str) -> sqlite3.Error:
     """Return an error with a code of PostgreSQL, of the class that psycopg has for that code."""
-    error = _ERRORS.get(sqlstate[:2], sqlite3.OperationalError)(text)
+    error = _ERRORS.get(sqlstate[:2], OperationalError)(text)
     vars(error).update(sqlstate=sqlstate, pgcode=sqlstate)
     return error

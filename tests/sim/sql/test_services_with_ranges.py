@@ -13,7 +13,7 @@ from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.services.workflows import step, workflow
 from quorate.sim import World
-from quorate.sql import commits
+from quorate.sql.tables import commits
 from tests.sim.sql.campaign import Bed
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]

@@ -10,6 +10,7 @@ import pytest
 import quorate.sql
 from quorate.client import Connection
 from quorate.kernel.errors import DiskFull
+from quorate.sql import OperationalError
 from tests.searches import search
 from tests.sim.sql.campaign import CROWDED_SEED, QUESTIONS, run_campaign
 from tests.sim.sql.test_databases import around_writes, simulated
@@ -159,7 +160,7 @@ async def test_a_transaction_on_top_of_a_lost_commit_fails_and_the_next_one_work
         increments(1)(sql)
 
     failure, result = await behind(bed, "UPDATE t SET n = 5", lost, second)
-    assert (type(failure), result) == (sqlite3.OperationalError, None)
+    assert (type(failure), result) == (OperationalError, None)
     assert await bed.query(db, "SELECT n FROM t") == [(1,)]
     await bed.assert_sound()
 

@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 import quorate.sync
 from quorate import sql
 from quorate.cli import app
-from quorate.sql import work
+from quorate.sql.tables import work
 
 pytestmark = [pytest.mark.real]
 
@@ -140,7 +140,7 @@ def test_a_dump_of_sqlite_loads_and_a_large_one_in_batches(shell, monkeypatch):
 
     assert (shell(script=dump).exit_code, loaded()) == (0, rows)
     monkeypatch.setattr(work, "KEY_COUNT_MAX", 10)
-    monkeypatch.setattr("quorate.sql.migration.STEP_ROW_COUNT", 2)
+    monkeypatch.setattr("quorate.sql.tables.migration.STEP_ROW_COUNT", 2)
     assert ("--batch" in str(shell(script=dump).exception), loaded()) == (True, [])
     assert (shell("--batch", "5", script=dump).exit_code, loaded()) == (0, rows)
     cut = shell("--batch", "5", script=dump[: dump.index('INSERT INTO "people" VALUES(7')])

@@ -1,7 +1,6 @@
 """SQLAlchemy on a database: `create_engine("quorate://host:port/app")`, and `create_async_engine` likewise."""
 
-from quorate.sql.alchemy.asynchronous import AsyncDialect
-from quorate.sql.alchemy.dialect import Dialect
+from quorate.sql.alchemy.dialect import AsyncDialect, Dialect
 from quorate.sql.alchemy.handlers import exactly_once, on_commit
 from quorate.sql.alchemy.old_tables import upgrade_tables
 from quorate.sql.alchemy.sessions import connection_of

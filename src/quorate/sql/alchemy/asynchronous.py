@@ -6,11 +6,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from sqlalchemy import URL, AdaptedConnection, AsyncAdaptedQueuePool, Pool
-from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 from sqlalchemy.util import await_only
 
 from quorate.sql import dbapi, open_async
-from quorate.sql.alchemy.dialect import Dialect
 from quorate.sql.alchemy.engines import QuorateDialect
 
 
@@ -104,11 +102,6 @@ class _Connection(AdaptedConnection):
         self.run(setattr, "autocommit", mode)
 
 
-class _ExecutionContext(SQLiteExecutionContext):
-    def create_server_side_cursor(self) -> Any:
-        return self._dbapi_connection.cursor(server_side=True)
-
-
 class AsyncQuorateDialect(QuorateDialect):
     """Connects with `quorate.sql.open_async`."""
 
@@ -139,10 +132,3 @@ class AsyncQuorateDialect(QuorateDialect):
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         cursor.start(function)
-
-
-class AsyncDialect(AsyncQuorateDialect, Dialect):
-    """The dialect `sqlite+quorate` for `create_async_engine`."""
-
-    supports_statement_cache = True
-    execution_ctx_cls = _ExecutionContext

@@ -5,10 +5,11 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import URL, exc
-from sqlalchemy.dialects.sqlite.base import SQLiteCompiler
+from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from quorate.sql import _decimals
+from quorate.sql.alchemy.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_compilers import OldCompiler, OldSchemaCompiler
 from quorate.sql.alchemy.old_rebuilds import Rebuilds
@@ -29,8 +30,6 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
     @classmethod
     def get_async_dialect_cls(cls, url: URL) -> Any:
         """Make the same URL work with `create_async_engine`."""
-        from quorate.sql.alchemy.asynchronous import AsyncDialect
-
         return AsyncDialect
 
     @classmethod
@@ -60,3 +59,15 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
     def get_isolation_level(self, dbapi_connection: Any) -> Any:
         """Return the level. As SQLAlchemy requires, that is never AUTOCOMMIT."""
         return self._levels.get(self._database_of(dbapi_connection), LEVELS[0])
+
+
+class _ExecutionContext(SQLiteExecutionContext):
+    def create_server_side_cursor(self) -> Any:
+        return self._dbapi_connection.cursor(server_side=True)
+
+
+class AsyncDialect(AsyncQuorateDialect, Dialect):
+    """The dialect `sqlite+quorate` for `create_async_engine`."""
+
+    supports_statement_cache = True
+    execution_ctx_cls = _ExecutionContext

@@ -12,13 +12,14 @@ from typing import Final
 
 import apsw
 
+from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.holder import in_parts
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.errors import SerializationFailure, broken_foreign_key, ended, not_serializable
+from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
 from quorate.sqlcore import Changes, Head, View, broken_reference, conflicts_of, messages

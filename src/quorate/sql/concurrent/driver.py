@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol, TypeVar
 import apsw
 
 from quorate.client import fork_count
+from quorate.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.holder import LockHolder
@@ -27,7 +28,7 @@ from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import PinnedSession, Workspace
 from quorate.sql.concurrent.writes import LockingStatement
-from quorate.sql.databases.errors import SerializationFailure, aborted, ended, to_sqlite
+from quorate.sql.databases.errors import aborted, ended, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
@@ -128,7 +129,7 @@ class Driver:
     def execute_many(self, connection: Driven, statement: Statement, items: Iterable[Any]) -> int:
         """Run a statement for each item, with one request for many of them. Return the number of changed rows."""
         if kind_of(statement) not in (StatementKind.WRITE, StatementKind.SCHEMA, StatementKind.OTHER):
-            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+            raise ProgrammingError("executemany() can only execute DML statements.")
         self._flush_items()
         outer = self._batches
         batches = self._batches = ItemBatches(
@@ -148,7 +149,7 @@ class Driver:
         kind = kind_of(statement)
         if self.is_running:  # from a function of the application
             if kind is not StatementKind.QUERY:
-                raise sqlite3.NotSupportedError("a function that SQL calls can only run queries on the same connection")
+                raise NotSupportedError("a function that SQL calls can only run queries on the same connection")
             return self._run_as_is(statement.text, items)
         if kind is StatementKind.CONTROL:
             connection._trace(statement.text, ())
@@ -167,7 +168,7 @@ class Driver:
         """Do some work of the open transaction, if any, and deal with its errors."""
         self._check_process()
         if self.space.file.level and not (self.space.pending or self.space.engine.in_transaction):
-            raise sqlite3.ProgrammingError("close the open blob first, or open it inside a transaction")
+            raise ProgrammingError("close the open blob first, or open it inside a transaction")
         self.is_running, holder = True, None
         try:
             if (tx := self.tx) is not None:
@@ -436,7 +437,7 @@ class Driver:
         """Choose the level of later transactions, and of an open one that has not read yet."""
         if (tx := self.tx) is not None and level != tx.level:
             if tx.has_snapshot:
-                raise sqlite3.ProgrammingError(f"the open transaction is {tx.level}, and cannot become {level}")
+                raise ProgrammingError(f"the open transaction is {tx.level}, and cannot become {level}")
             tx.level = level
         self.level = level
 
@@ -533,4 +534,4 @@ class Driver:
 
 
 def _error(text: str) -> Exception:
-    return with_code(sqlite3.OperationalError(text), apsw.SQLITE_ERROR)
+    return with_code(OperationalError(text), apsw.SQLITE_ERROR)

@@ -1,13 +1,13 @@
 """Tells from its text alone how a statement is run."""
 
 import re
-import sqlite3
 from enum import Enum, auto
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
@@ -96,4 +96,4 @@ def control_of(text: str) -> Control:
         level = plain.partition("isolation level ")[2].replace("read uncommitted", READ_COMMITTED)
         return Control(verb, tokens.name(len(tokens) - 1), level, tokens[1] in ("immediate", "exclusive"))
     hint = "; timeouts are options of the connection" if tokens[0] == "set" else ""
-    raise with_code(sqlite3.OperationalError(f"syntax error in {text.strip()!r}{hint}"), apsw.SQLITE_ERROR)
+    raise with_code(OperationalError(f"syntax error in {text.strip()!r}{hint}"), apsw.SQLITE_ERROR)

@@ -1,14 +1,13 @@
 """The time limits of a connection, and the clock of its running statement."""
 
 import math
-import sqlite3
 from collections.abc import Callable
 from typing import Final
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError, StatementTimeout
 from quorate.kernel import SECOND
-from quorate.sql.databases.errors import StatementTimeout
 from quorate.sqlcore import with_code
 
 STATEMENT_S: Final = 600.0
@@ -52,7 +51,7 @@ class StatementClock:
     def check(self, detail: str = "") -> None:
         """Raise the error of a statement that has to stop."""
         if self.is_interrupted:
-            raise with_code(sqlite3.OperationalError("interrupted"), apsw.SQLITE_INTERRUPT)
+            raise with_code(OperationalError("interrupted"), apsw.SQLITE_INTERRUPT)
         if self.is_over():
             text = f"the statement took longer than {self.timeout_s or STATEMENT_S:g} s (statement_timeout){detail}"
             raise with_code(StatementTimeout(text), apsw.SQLITE_INTERRUPT)

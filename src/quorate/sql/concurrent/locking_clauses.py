@@ -6,12 +6,12 @@ function IS_FREE hides the rows of other transactions before LIMIT counts them.
 """
 
 import re
-import sqlite3
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import apsw
 
+from quorate.common.sql_errors import NotSupportedError, OperationalError
 from quorate.sqlcore import Schema, TableFacts, Tokens, messages, quoted
 
 LOCK: Final = "quorate_lock"
@@ -101,7 +101,7 @@ class LockingRewrite:
         own = {place: clause for place in tokens.level(start, end) if (clause := _take_clause(tokens, place))}
         select, passed = tokens.find(("select",), start, end), dict[int, list[_Clause]]()
         if own and (select == end or tokens.find(("insert", "replace"), start, select) < select):
-            raise sqlite3.NotSupportedError("FOR UPDATE must end a SELECT; in a write, put that SELECT in parentheses")
+            raise NotSupportedError("FOR UPDATE must end a SELECT; in a write, put that SELECT in parentheses")
         if select < end and (own or inherited):
             numbers = self._rewrite(select, min(own, default=end), [*own.values(), *inherited], passed)
             if start == 0:
@@ -128,14 +128,14 @@ class LockingRewrite:
             or tokens.find(_MERGING, select, end) < end
             or self._aggregates(select, origin)
         ):
-            raise sqlite3.NotSupportedError(
+            raise NotSupportedError(
                 "FOR UPDATE is not allowed with DISTINCT, GROUP BY, UNION, aggregates or window functions"
             )
         last = tokens.find(_AFTER_WHERE, origin, end)
         where = tokens.find(("where",), origin, last)
         sources = list(self._sources(origin + 1, where))
         if unknown := {name for clause in clauses for name in clause.names} - {alias for _, alias in sources}:
-            raise sqlite3.OperationalError(f"the table {min(unknown)} after FOR UPDATE OF is not in the FROM clause")
+            raise OperationalError(f"the table {min(unknown)} after FOR UPDATE OF is not in the FROM clause")
         for place, alias in sources:
             mine = [clause._replace(names=[]) for clause in clauses if not clause.names or alias in clause.names]
             if tokens[place] == "(":
@@ -183,7 +183,7 @@ class LockingRewrite:
         if (name in self._common_tables and self._tokens[place - 1] != ".") or name not in self._schema.entries:
             return None
         if (stored := self._schema.stored_table(name)) is None:
-            raise sqlite3.NotSupportedError(
+            raise NotSupportedError(
                 f"FOR UPDATE cannot lock the view or virtual table {name}; select from tables, or name those after OF"
             )
         return self._schema.table(self._engine, stored)

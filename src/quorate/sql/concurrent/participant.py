@@ -8,13 +8,13 @@ from functools import partial
 from typing import Any, TypeVar
 
 from quorate.client import Transaction, enclosing_names
+from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function
 from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, commit_on_node, suits_node
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit, _has_happened
-from quorate.sql.databases.errors import SerializationFailure
 from quorate.sql.databases.joined import OVER
 from quorate.sql.databases.keys import PASSING
 from quorate.sql.databases.store import Store

@@ -5,7 +5,6 @@ SQLite back and replays the log there, with its savepoints.
 """
 
 import contextlib
-import sqlite3
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from sys import getsizeof
@@ -13,6 +12,7 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError
 from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
 from quorate.sql.concurrent.new_ids import NEW_ID
@@ -95,7 +95,7 @@ class PinnedSession(Session):
         if self.pinned is None:
             return super().commit(view, changes, steps)
         if self.on_commit is None:
-            raise sqlite3.OperationalError("this cannot be done inside a transaction")
+            raise OperationalError("this cannot be done inside a transaction")
         return self.on_commit(view, changes)
 
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 import apsw
 
 from quorate.api import parse_isolation
+from quorate.common.sql_errors import ProgrammingError
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
-from quorate.sql import dbapi
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
 from quorate.sql.concurrent.workspace import PinnedSession
@@ -23,6 +23,7 @@ from quorate.sql.databases.reads import catch_up, run_outside
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.vfs import open_engine
 from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
+from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, statements_in, words_of
 from quorate.workers.app import App
@@ -35,7 +36,7 @@ _OUTSIDE_PRAGMAS: Final = ("page_size", "synchronous", "temp_store")
 _TEMPORARY: Final = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 
 
-class Database(dbapi.Connection):
+class Database(Connection):
     """A connection to a database in the cluster. It behaves as `sqlite3.Connection`."""
 
     _app: App | None = None
@@ -86,7 +87,7 @@ class Database(dbapi.Connection):
     @isolation.setter
     def isolation(self, level: str) -> None:
         if self._driver is None:
-            raise sqlite3.ProgrammingError("this connection has no isolation level; pass `isolation` when you open it")
+            raise ProgrammingError("this connection has no isolation level; pass `isolation` when you open it")
         self._driver.set_level(parse_isolation(level))
 
     @property
@@ -327,6 +328,8 @@ class Database(dbapi.Connection):
     def _catch_up(self) -> None:
         try:
             catch_up(self.engine, self._file, self._finish_cursors)
+        except sqlite3.Error:
+            raise
         except QuorateError as cause:
             raise to_sqlite(cause) from cause
 

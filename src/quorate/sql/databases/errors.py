@@ -1,39 +1,24 @@
-"""The errors of `sqlite3` for failures of the cluster. Each says whether the transaction has committed."""
+"""The SQL errors for failures of the cluster. Each says whether the transaction has committed."""
 
 import sqlite3
 from typing import Final
 
 import apsw
 
+from quorate.common.sql_errors import (
+    CommitUnknown,
+    Deadlock,
+    IntegrityError,
+    LockTimeout,
+    OperationalError,
+    ProgrammingError,
+    SerializationFailure,
+)
 from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, QuorateError, UsageError
-from quorate.sql import errors
 from quorate.sql.databases.turn import Busy
-from quorate.sql.dbapi import with_code
+from quorate.sqlcore import with_code
 
 _RULES: Final = "; a user needs +@read +@write database=NAME to change a database, and %R~quorate:sql:* to list them"
-
-
-class CommitUnknown(errors.CommitUnknown, sqlite3.OperationalError):
-    """The transaction may have committed, completely."""
-
-
-class SerializationFailure(errors.SerializationFailure, sqlite3.OperationalError):
-    """The transaction cannot commit, because of another one. Roll it back and run it again."""
-
-    # The id of that transaction, if it has row locks.
-    _transaction = b""
-
-
-class Deadlock(errors.Deadlock, SerializationFailure):
-    """Transactions waited for each other, and this one has given way."""
-
-
-class LockTimeout(errors.LockTimeout, sqlite3.OperationalError):
-    """A lock was not free in time. The statement has done nothing."""
-
-
-class StatementTimeout(errors.StatementTimeout, sqlite3.OperationalError):
-    """The statement took too long, and has done nothing."""
 
 
 def not_serializable(why: str) -> Exception:
@@ -66,12 +51,12 @@ def aborted(failure: Exception) -> Exception:
 
 def ended(why: str) -> Exception:
     """Return the error for a statement of a transaction that has been ended from outside."""
-    return with_code(sqlite3.OperationalError(why), apsw.SQLITE_ABORT)
+    return with_code(OperationalError(why), apsw.SQLITE_ABORT)
 
 
 def broken_foreign_key() -> Exception:
     """Return the error that SQLite has for it."""
-    return with_code(sqlite3.IntegrityError("FOREIGN KEY constraint failed"), apsw.SQLITE_CONSTRAINT_FOREIGNKEY)
+    return with_code(IntegrityError("FOREIGN KEY constraint failed"), apsw.SQLITE_CONSTRAINT_FOREIGNKEY)
 
 
 def stale_snapshot() -> Exception:
@@ -88,7 +73,7 @@ def new_encoding(*, is_renewed: bool) -> Exception:
     """Return the error for a connection whose database was replaced by one with another text encoding."""
     advice = "run the transaction again" if is_renewed else "open a new connection"
     text = f"the database was replaced by one with another text encoding; {advice}"
-    return with_code((SerializationFailure if is_renewed else sqlite3.OperationalError)(text), apsw.SQLITE_SCHEMA)
+    return with_code((SerializationFailure if is_renewed else OperationalError)(text), apsw.SQLITE_SCHEMA)
 
 
 def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException:
@@ -98,7 +83,7 @@ def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException
     text = str(cause)
     if "same slot" in text:
         text = "the database and the queue, stream or workflow are in different Raft groups; give them the same name"
-    kind: type[Exception] = sqlite3.OperationalError
+    kind: type[Exception] = OperationalError
     code = apsw.SQLITE_IOERR
     if isinstance(cause, Busy):
         kind, code = LockTimeout, apsw.SQLITE_BUSY
@@ -109,7 +94,7 @@ def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException
         if isinstance(cause, Conflict):
             kind, code = SerializationFailure, apsw.SQLITE_BUSY_SNAPSHOT
         elif isinstance(cause, UsageError):
-            kind, code = sqlite3.ProgrammingError, apsw.SQLITE_MISUSE
+            kind, code = ProgrammingError, apsw.SQLITE_MISUSE
         elif isinstance(cause, Denied):
             code = apsw.SQLITE_PERM
             if "no permissions to run" in text or "'quorate:sql:" in text:

@@ -18,6 +18,7 @@ from typing import Any, Final, NoReturn
 
 import apsw
 
+from quorate.common.sql_errors import NotSupportedError
 from quorate.kernel.errors import QuorateError
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.keys import Step
@@ -296,7 +297,7 @@ class DatabaseFile(Plain):
         if application_id == str(TYPED_MARK):
             self.install_library()
         elif (self.view if self.level else self.session.latest_view()).head.format > 1:
-            raise sqlite3.NotSupportedError("application_id cannot be changed, because it marks SQL format 2")
+            raise NotSupportedError("application_id cannot be changed, because it marks SQL format 2")
 
     def begin_commit(self) -> bool:
         """Note that SQLite is about to write all files of a transaction, this one first. False lets it go on."""
@@ -313,7 +314,7 @@ class DatabaseFile(Plain):
         if self._is_committing:
             self._is_committing = False
             if self._changes is not None or self.steps:
-                self.fail(sqlite3.NotSupportedError(NOT_ATOMIC), apsw.IOError)
+                self.fail(NotSupportedError(NOT_ATOMIC), apsw.IOError)
             self._commit()  # BEGIN IMMEDIATE has locked this file, so its reads are still to be confirmed
 
     def _commit(self) -> None:

@@ -10,8 +10,8 @@ from typing import Any, Final
 import apsw
 
 from quorate.api import parse_isolation
+from quorate.common.sql_errors import OperationalError
 from quorate.kernel.errors import QuorateError
-from quorate.sql import dbapi
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
 from quorate.sql.concurrent.options import LEVELS
 from quorate.sql.concurrent.transaction import RowTransaction
@@ -20,8 +20,10 @@ from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.outbox import Outbox
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.shared_transaction import ENTANGLED, Share, SharedTransaction
+from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sqlcore import with_code
 
 # SQLite refuses these inside a transaction, or they do not belong to one.
 _OUTSIDE: Final = frozenset(["vacuum", "attach", "detach", "journal_mode", "wal_checkpoint", "auto_vacuum"])
@@ -78,7 +80,7 @@ class JoinedDatabase(Database):
         self._is_given_twice = False
         with owner._lock:
             timeout_s = max(self._file.session.timeout_s, 0.001)
-            dbapi.Connection.__init__(self, owner.engine, timeout=timeout_s, check_same_thread=False, **options)
+            Connection.__init__(self, owner.engine, timeout=timeout_s, check_same_thread=False, **options)
         self._lock, self._watch = owner._lock, owner._watch
         if level is not None:
             self.isolation = level
@@ -214,6 +216,8 @@ class JoinedDatabase(Database):
             self._expect_write(is_certain=False)
             try:
                 self._file.session.write_view()
+            except sqlite3.Error:
+                raise
             except QuorateError as cause:
                 raise to_sqlite(cause) from cause
         self._share = Share(weakref.ref(self))
@@ -246,4 +250,4 @@ class JoinedDatabase(Database):
 
 
 def _error(text: str) -> Exception:
-    return dbapi.with_code(sqlite3.OperationalError(text), apsw.SQLITE_ERROR)
+    return with_code(OperationalError(text), apsw.SQLITE_ERROR)

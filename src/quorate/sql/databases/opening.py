@@ -20,7 +20,6 @@ from quorate.api import (
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.services import attempts
-from quorate.sql import dbapi
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.workspace import PinnedSession
@@ -31,6 +30,7 @@ from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
 from quorate.sql.databases.joined_sources import check_cluster, joined_attempt
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store, cache_of, list_names, store_of
+from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL
 from quorate.workers.app import App
 
 T = TypeVar("T")
@@ -111,7 +111,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     factory: Callable[..., Database] = Database,
     cached_statements: int = 128,
     uri: bool = False,
-    autocommit: bool | int = dbapi.LEGACY_TRANSACTION_CONTROL,
+    autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
     cache_bytes: int | None = None,
 ) -> Database:
     """Open a database. It is created by its first write. The other keywords are those of `sqlite3.connect`.

@@ -2,11 +2,11 @@
 
 import logging
 import re
-import sqlite3
 from typing import Final
 
 import apsw
 
+from quorate.common.sql_errors import NotSupportedError, OperationalError
 from quorate.sql.databases.sessions import Session
 
 log = logging.getLogger("quorate.sql")
@@ -38,7 +38,7 @@ class Pragmas:
         elif name == "busy_timeout":
             self._session.timeout_s = _integer(value) / 1000
         elif name == "locking_mode" and value == "exclusive":
-            raise sqlite3.NotSupportedError(
+            raise NotSupportedError(
                 "locking_mode = EXCLUSIVE is not supported, because other clients share the database"
             )
         elif name == "journal_mode" and value in _JOURNAL_MODES:
@@ -57,7 +57,7 @@ class Pragmas:
         if not self.is_transaction_implied and not self._session.is_joined:
             log.warning("SQLite ignores PRAGMA foreign_keys inside a transaction; run it before the transaction begins")
         elif engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
-            raise sqlite3.OperationalError("foreign_keys cannot be changed while a deferred foreign key is violated")
+            raise OperationalError("foreign_keys cannot be changed while a deferred foreign key is violated")
         else:
             engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, int(is_on))
 

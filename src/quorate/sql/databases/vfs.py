@@ -8,13 +8,13 @@ import io
 import itertools
 import os
 import re
-import sqlite3
 import tempfile
 import weakref
 from typing import Any, BinaryIO, Final
 
 import apsw
 
+from quorate.common.sql_errors import NotSupportedError
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
 from quorate.sqlcore import DEFERS, temporary_failure
 
@@ -109,7 +109,7 @@ class _Vfs(apsw.VFS):
     def xFullPathname(self, name: str) -> str:
         if _NOT_A_PATH.fullmatch(name):
             # A local file with the name of a database would look replicated, and would not be.
-            raise sqlite3.NotSupportedError(
+            raise NotSupportedError(
                 f"ATTACH and VACUUM INTO take only local files, such as './{name}.db', got {name!r}; open another "
                 "connection for another database of the cluster"
             )
@@ -126,7 +126,7 @@ class _Vfs(apsw.VFS):
         if flags[0] & apsw.SQLITE_OPEN_MAIN_DB:
             return _files[path]
         # With a super-journal, SQLite would ignore an error of the commit.
-        raise sqlite3.NotSupportedError(NOT_ATOMIC)
+        raise NotSupportedError(NOT_ATOMIC)
 
     def xAccess(self, pathname: str, flags: int) -> bool:
         return not pathname.startswith(_ROOT) and super().xAccess(pathname, flags)

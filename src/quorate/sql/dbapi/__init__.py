@@ -1,6 +1,7 @@
 """A DB-API module like `sqlite3`, whose connections run on an `apsw.Connection`.
 
 Exceptions, constants, adapters, converters and `Row` are those of `sqlite3`. Only the SQLite library is another one.
+The errors that it raises are their subclasses in `quorate.sql`.
 """
 
 import sqlite3
@@ -27,8 +28,9 @@ from typing import Any
 import apsw
 
 from quorate.sql.dbapi.asynchronous import AsyncConnection, AsyncCursor
+from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL
 from quorate.sql.dbapi.blob import Blob
-from quorate.sql.dbapi.connection import LEGACY_TRANSACTION_CONTROL, Connection
+from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sqlcore import with_code
 

@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from quorate.client import fork_count
+from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED
@@ -84,9 +85,9 @@ class _Worker:
 
     def _check(self) -> None:
         if self.is_stopped:
-            raise sqlite3.ProgrammingError(CLOSED)
+            raise ProgrammingError(CLOSED)
         if self._fork_count != fork_count():
-            raise sqlite3.ProgrammingError("the thread of this connection stayed in the parent process; open a new one")
+            raise ProgrammingError("the thread of this connection stayed in the parent process; open a new one")
         self.is_used = True
 
     def submit(self, function: Callable[[], T]) -> asyncio.Future[T]:

@@ -2,13 +2,14 @@
 
 import operator
 import os
-import sqlite3
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any, Self
 
 import apsw
+
+from quorate.common.sql_errors import ProgrammingError
 
 _OFFSET_MAX = 2**31 - 1
 
@@ -27,7 +28,7 @@ class Blob:
     def _opened(self) -> Iterator[apsw.Blob]:
         with self._using():
             if self._blob is None:
-                raise sqlite3.ProgrammingError("Cannot operate on a closed blob.")
+                raise ProgrammingError("Cannot operate on a closed blob.")
             yield self._blob
 
     def close(self) -> None:

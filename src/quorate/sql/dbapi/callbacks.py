@@ -7,6 +7,7 @@ from typing import Any
 
 import apsw
 
+from quorate.common.sql_errors import DataError, OperationalError
 from quorate.sqlcore import with_code
 
 Function = Callable[..., Any]
@@ -32,8 +33,8 @@ def _failure(callback: Function, error: Exception, message: str) -> Exception:
     if isinstance(error, MemoryError):
         return MemoryError()
     if isinstance(error, OverflowError):
-        return with_code(sqlite3.DataError("string or blob too big"), apsw.SQLITE_TOOBIG)
-    return with_code(sqlite3.OperationalError(message), apsw.SQLITE_ERROR)
+        return with_code(DataError("string or blob too big"), apsw.SQLITE_TOOBIG)
+    return with_code(OperationalError(message), apsw.SQLITE_ERROR)
 
 
 def _storable(value: Any) -> Any:
@@ -156,7 +157,7 @@ def tracer(callback: Function) -> Callable[[apsw.Cursor, str, Any], bool]:
             if length <= cursor.connection.limit(apsw.SQLITE_LIMIT_LENGTH):
                 text = cursor.expanded_sql
             else:
-                report(callback, sqlite3.DataError("Expanded SQL string exceeds the maximum string length"))
+                report(callback, DataError("Expanded SQL string exceeds the maximum string length"))
             try:
                 callback(text)
             except Exception as error:  # noqa: BLE001

@@ -1,31 +1,25 @@
 """A connection with the interface and the transactions of `sqlite3.Connection`."""
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
 from functools import partial, wraps
-from threading import RLock, get_ident
+from threading import get_ident
 from types import TracebackType
-from typing import Any, Literal, NoReturn, Self, TypeVar, cast
-from weakref import WeakSet
+from typing import Any, Literal, Self, TypeVar, cast
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError, ProgrammingError
 from quorate.sql.dbapi import backup, callbacks
+from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL, BaseConnection
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
-from quorate.sql.dbapi.errors import CLOSED, translated
-from quorate.sql.dbapi.results import SeenResult
-from quorate.sql.dbapi.rows import Scratch
-from quorate.sql.dbapi.statements import Columns, Statement, StatementWatch
+from quorate.sql.dbapi.errors import CLOSED
+from quorate.sql.dbapi.statements import Statement
 from quorate.sqlcore import TYPED_MARK
 
-LEGACY_TRANSACTION_CONTROL = -1
-
 _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
-_REMEMBERED_COUNT = 512
-_REMEMBERED_LENGTH_MAX = 16384
 _new_cursor = partial(Cursor.__new__, Cursor)
 
 
@@ -48,28 +42,16 @@ def _setting(name_count: int) -> Callable[[_Method], _Method]:
     return decorate
 
 
-class Connection(sqlite3.Connection):
+class Connection(BaseConnection):
     """Behaves as `sqlite3.Connection`, and runs its statements on `engine`.
 
-    It is a subclass only so that libraries such as pandas accept it. The base class is never opened.
+    It is a subclass of that class only so that libraries such as pandas accept it; that part is never opened.
     """
 
     Warning, Error, InterfaceError = sqlite3.Warning, sqlite3.Error, sqlite3.InterfaceError
     DatabaseError, DataError, OperationalError = sqlite3.DatabaseError, sqlite3.DataError, sqlite3.OperationalError
     IntegrityError, InternalError = sqlite3.IntegrityError, sqlite3.InternalError
     ProgrammingError, NotSupportedError = sqlite3.ProgrammingError, sqlite3.NotSupportedError
-
-    row_factory: Any = None
-    text_factory: Any = str
-    _thread: int | None = None  # the thread that may use the connection without further checks
-    # A subclass sets this to get the cursors that may have rows left.
-    _unfinished: WeakSet[Cursor] | None = None
-    # A subclass sets this to have statements run by its `execute` and `execute_many`.
-    _driver: Any = None
-    # Compiles the statements for that driver, if they are to have the meaning of PostgreSQL.
-    _typed: Any = None
-    _refusal: str | None = "Base Connection.__init__ not called."
-    _watch = StatementWatch()
 
     def __init__(
         self,
@@ -83,140 +65,10 @@ class Connection(sqlite3.Connection):
     ) -> None:
         self._isolation_level = _checked_level(isolation_level)
         self._autocommit = _checked_autocommit(autocommit)
-        self.engine = engine
-        self.row_factory, self.text_factory = None, str
-        self._detect_types = detect_types
-        self._check_same_thread = check_same_thread
-        self._lock = RLock()  # apsw refuses a second thread, where sqlite3 makes it wait
-        self._statements: dict[str, Statement] = {}
-        self._settings: dict[object, Callable[[Connection], object]] = {}
-        self._idle: list[apsw.Cursor] = []
-        self._tracer: Callable[[apsw.Cursor, str, Any], bool] | None = None
-        self._scratch_database: Scratch | None = None
-        self._row_names: dict[Columns | None, sqlite3.Cursor] = {}
-        self._thread, self._refusal = get_ident(), None
+        self._take_engine(engine, detect_types, check_same_thread=check_same_thread)
         engine.set_busy_timeout(int(min(timeout * 1000, 2**31 - 1)))
         if autocommit is False:
             self._run("BEGIN")
-
-    # For cursors, blobs and subclasses
-
-    def _translated(self, error: Exception) -> Exception:
-        """Return the error to raise for one that came out of the engine. A subclass can add what its VFS knows."""
-        return translated(error)
-
-    def _on_defined(self, name: str) -> None:
-        """Tell the driver that a function or collation is the connection's own."""
-        if self._driver is not None:
-            self._driver.space.own_words.add(name.lower())
-
-    def _may_repeat(self, error: BaseException) -> bool:
-        """Return False. A subclass can remove the cause for which a statement has not begun, and return True."""
-        return False
-
-    def _replace_engine(self, engine: apsw.Connection) -> None:
-        self.engine = engine
-        self._idle.clear()
-        self._statements.clear()
-        for apply in self._settings.values():
-            apply(self)
-
-    def _raise(self, error: BaseException) -> NoReturn:
-        replacement = self._translated(error) if isinstance(error, Exception) else error
-        if replacement is error:
-            raise error
-        raise replacement from replacement.__cause__
-
-    def _check(self) -> None:
-        if self._refusal is not None:
-            raise sqlite3.ProgrammingError(self._refusal)
-        if not self._check_same_thread:
-            self._thread = get_ident()
-        elif self._thread != get_ident():
-            raise sqlite3.ProgrammingError(
-                "SQLite objects created in a thread can only be used in that same thread. The object was created in "
-                f"thread id {self._thread} and this is thread id {get_ident()}."
-            )
-
-    @contextmanager
-    def _using(self) -> Iterator[apsw.Connection]:
-        """Lend the engine to this thread, and translate its errors."""
-        self._check()
-        with self._lock:
-            try:
-                yield self.engine
-            except Exception as error:  # noqa: BLE001
-                self._raise(error)
-
-    def _statement(self, sql: str) -> Statement:
-        statement = Statement(self.engine, sql)
-        if len(sql) <= _REMEMBERED_LENGTH_MAX and not statement.pragma:  # a pragma acts while it is compiled
-            if len(self._statements) >= _REMEMBERED_COUNT:
-                del self._statements[next(iter(self._statements))]
-            self._statements[sql] = statement
-        return statement
-
-    def _engine_cursor(self) -> apsw.Cursor:
-        cursor = self.engine.cursor()
-        cursor.exec_trace = self._tracer
-        return cursor
-
-    def _trace(self, text: str, parameters: Any) -> None:
-        """Show a statement to the trace callback, without running it."""
-        if (tracer := self._tracer) is not None:
-            cursor = self.engine.cursor()
-            cursor.exec_trace = lambda *args: not tracer(*args)
-            with suppress(apsw.Error):
-                cursor.execute(text, parameters)
-
-    def _scratch(self) -> Scratch:
-        if self._scratch_database is None:
-            self._scratch_database = Scratch()
-        return self._scratch_database
-
-    def _run(self, sql: str) -> None:
-        with self._lock:
-            try:
-                self._engine_cursor().execute(sql)
-            except Exception as error:  # noqa: BLE001
-                self._raise(error)
-
-    def _before_query(self, statement: Statement, parameters: Any) -> SeenResult | None:
-        """Prepare for a compiled statement that does not write. A subclass can return a record for its rows."""
-        return None
-
-    def _volatile(self, name: str, function: Function) -> Function:
-        """Return what SQLite is to call for a function that is not deterministic."""
-        return function
-
-    def _after_write(self, statement: Statement) -> Callable[[], None] | None:
-        """Return None. A subclass can return a check that must pass before the counts of the statement are shown."""
-        return None
-
-    def _before_write(self, statement: Statement) -> None:
-        """Prepare for a compiled statement that may write."""
-        if statement.changes_rows:
-            self._begin_implicitly()
-
-    def _begin_implicitly(self) -> None:
-        """Begin a transaction if `sqlite3` would before an INSERT."""
-        level = self._isolation_level
-        if level is not None and self._autocommit == LEGACY_TRANSACTION_CONTROL and not self.in_transaction:
-            self._run(f"BEGIN {level}")
-
-    def _commit_before_script(self) -> None:
-        if self._autocommit == LEGACY_TRANSACTION_CONTROL and self.in_transaction:
-            self.commit()
-
-    def _after_many(self) -> None:
-        """Do nothing. It is called when `executemany` has run all its items."""
-
-    def _before_reading_pages(self) -> None:
-        """Do nothing. It is called before content is read without a query."""
-
-    def _run_script(self, script: str) -> None:
-        for _ in self._engine_cursor().execute(script, can_cache=False):
-            pass
 
     # Statements
 
@@ -258,7 +110,7 @@ class Connection(sqlite3.Connection):
 
     def _opened(self) -> apsw.Connection:
         if self._refusal is not None:
-            raise sqlite3.ProgrammingError(self._refusal)
+            raise ProgrammingError(self._refusal)
         return self.engine
 
     @property
@@ -355,7 +207,7 @@ class Connection(sqlite3.Connection):
     def create_function(self, name: str, narg: int, func: Function | None, *, deterministic: bool = False) -> None:
         """Add a function, or remove it with None. `narg` is the number of its arguments, or -1 for any."""
         with self._using() as engine:
-            _check_argument_count(engine, narg, sqlite3.OperationalError)
+            _check_argument_count(engine, narg, OperationalError)
             wrapped = None if func is None else callbacks.scalar(func)
             if wrapped is not None and not deterministic:
                 wrapped = self._volatile(name, wrapped)
@@ -366,14 +218,14 @@ class Connection(sqlite3.Connection):
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Function | None) -> None:
         """Add an aggregate function: a class with `step` and `finalize`."""
         with self._using() as engine:
-            _check_argument_count(engine, n_arg, sqlite3.OperationalError)
+            _check_argument_count(engine, n_arg, OperationalError)
             engine.create_aggregate_function(name, _aggregates(aggregate_class), n_arg)
 
     @_setting(2)
     def create_window_function(self, name: str, num_params: int, aggregate_class: Function | None, /) -> None:
         """Add a window function: a class with `step`, `inverse`, `value` and `finalize`."""
         with self._using() as engine:
-            _check_argument_count(engine, num_params, sqlite3.ProgrammingError)
+            _check_argument_count(engine, num_params, ProgrammingError)
             engine.create_window_function(name, _aggregates(aggregate_class), num_params)
 
     @_setting(1)
@@ -416,7 +268,7 @@ class Connection(sqlite3.Connection):
         with self._using() as engine:
             previous = engine.limit(category, limit)
             if previous < 0:
-                raise sqlite3.ProgrammingError("'category' is out of bounds")
+                raise ProgrammingError("'category' is out of bounds")
             if limit >= 0:
                 self._statements.clear()
             return previous
@@ -492,7 +344,7 @@ class Connection(sqlite3.Connection):
             self._before_reading_pages()
             data: bytes | None = engine.serialize(name)
             if data is None:
-                raise sqlite3.OperationalError(f"unable to serialize '{name}'")
+                raise OperationalError(f"unable to serialize '{name}'")
             return data
 
     def deserialize(self, data: Any, /, *, name: str = "main") -> None:

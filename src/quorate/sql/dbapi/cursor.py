@@ -4,25 +4,22 @@
 twenty calls of a Python function.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import Any, NoReturn, Self
 
 import apsw
 
+from quorate.common.sql_errors import OperationalError, ProgrammingError
+from quorate.sql.dbapi.base import BaseConnection
 from quorate.sql.dbapi.inlining import LONG_TEXT, exceeds_sqlite, inlined
 from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.rows import Converters, Description, Spool, converted, converters_of, described
 from quorate.sql.dbapi.statements import Columns, Statement, check_text
-
-if TYPE_CHECKING:
-    from quorate.sql.dbapi.connection import Connection
 
 _NO_CONVERTERS: Converters = []
 _ROW_NAMES_COUNT_MAX = 1024
@@ -54,28 +51,28 @@ class Cursor(sqlite3.Cursor):
         "row_factory",
     )
 
-    connection: Connection
+    connection: BaseConnection
     _lastrowid: int | None
     _rowcount: int
     row_factory: Any
-    _ready: Connection | None  # None while the cursor is closed or one of its methods runs
+    _ready: BaseConnection | None  # None while the cursor is closed or one of its methods runs
     _statement: Statement
     _columns: Columns | None  # None after a statement without rows: `description` then asks the statement
     _next_row: Any  # None after the last row; otherwise `_rows` has those that follow
     _rows: Iterator[Any]
     _converters: Converters
     _seen: SeenResult | None  # gets the rows that the application gets
-    _confirm: Callable[[], None] | None  # see `Connection._after_write`
+    _confirm: Callable[[], None] | None  # see `BaseConnection._after_write`
     _is_named: bool  # whether a row factory can pass this cursor to `sqlite3.Row`
 
-    def __init__(self, connection: Connection, /) -> None:
+    def __init__(self, connection: BaseConnection, /) -> None:
         if not isinstance(connection, sqlite3.Connection):
             raise TypeError(f"a cursor needs a connection, not {type(connection).__name__}")
         if getattr(self, "_ready", connection) is None and not self._closed:
-            raise sqlite3.ProgrammingError("Recursive use of cursors not allowed.")
+            raise ProgrammingError("Recursive use of cursors not allowed.")
         self._attach(connection, None)
 
-    def _attach(self, connection: Connection, row_factory: Any) -> Self:
+    def _attach(self, connection: BaseConnection, row_factory: Any) -> Self:
         self.connection = self._ready = connection
         self.row_factory = row_factory
         self.arraysize = 1
@@ -85,14 +82,14 @@ class Cursor(sqlite3.Cursor):
         self._closed = False
         return self
 
-    def _check(self) -> Connection:
+    def _check(self) -> BaseConnection:
         if not hasattr(self, "_ready"):
-            raise sqlite3.ProgrammingError("Base Cursor.__init__ not called.")
+            raise ProgrammingError("Base Cursor.__init__ not called.")
         if self._closed:
-            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
+            raise ProgrammingError("Cannot operate on a closed cursor.")
         self.connection._check()
         if self._ready is None:
-            raise sqlite3.ProgrammingError("Recursive use of cursors not allowed.")
+            raise ProgrammingError("Recursive use of cursors not allowed.")
         return self._ready
 
     @property
@@ -192,7 +189,7 @@ class Cursor(sqlite3.Cursor):
             connection._watch.stop()
         return Cursor.execute(self, sql, given)
 
-    def _execute_typed(self, connection: Connection, sql: str, parameters: Any) -> Self:
+    def _execute_typed(self, connection: BaseConnection, sql: str, parameters: Any) -> Self:
         self._statement = connection._statements.get("") or connection._statement("")
         connection._watch.start(sql)
         return self._show(connection._typed.execute(sql, parameters))
@@ -262,15 +259,13 @@ class Cursor(sqlite3.Cursor):
         if self._seen is not None:
             self._seen.has_failed = True
         if isinstance(error, KeyError) and hasattr(parameters, "keys") and error.args[0] not in parameters:
-            raise sqlite3.ProgrammingError(
-                f"You did not supply a value for binding parameter :{error.args[0]}."
-            ) from None
+            raise ProgrammingError(f"You did not supply a value for binding parameter :{error.args[0]}.") from None
         if isinstance(error, OverflowError) and "int too big" in str(error):
             raise OverflowError("Python int too large to convert to SQLite INTEGER") from None
         if isinstance(error, UnicodeDecodeError):
             names = " or ".join(f"'{name}'" for name, _ in self._statement.columns)
             text = error.object[:100].decode(errors="replace")
-            raise sqlite3.OperationalError(
+            raise OperationalError(
                 f"Could not decode to UTF-8 column {names} with text '{text}'; select it with CAST(... AS BLOB)"
             ) from None
         self.connection._raise(error)
@@ -299,7 +294,7 @@ class Cursor(sqlite3.Cursor):
             if not statement.is_prepared:
                 statement.prepare(engine)
             if statement.is_readonly:
-                raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+                raise ProgrammingError("executemany() can only execute DML statements.")
             connection._before_write(statement)
             rows = self._rows = connection._engine_cursor()
             for item in items:

@@ -1,25 +1,32 @@
 """Turns the errors of apsw into those that `sqlite3` raises in the same situation."""
 
-import sqlite3
-
 import apsw
 
+from quorate.common.sql_errors import (
+    DatabaseError,
+    DataError,
+    IntegrityError,
+    InterfaceError,
+    InternalError,
+    OperationalError,
+    ProgrammingError,
+)
 from quorate.sqlcore import with_code
 
 CLOSED = "Cannot operate on a closed database."
 
 _CLASSES: dict[int, type[Exception]] = {
-    apsw.SQLITE_INTERNAL: sqlite3.InternalError,
-    apsw.SQLITE_NOTFOUND: sqlite3.InternalError,
+    apsw.SQLITE_INTERNAL: InternalError,
+    apsw.SQLITE_NOTFOUND: InternalError,
     apsw.SQLITE_NOMEM: MemoryError,
-    apsw.SQLITE_TOOBIG: sqlite3.DataError,
-    apsw.SQLITE_CONSTRAINT: sqlite3.IntegrityError,
-    apsw.SQLITE_MISMATCH: sqlite3.IntegrityError,
-    apsw.SQLITE_MISUSE: sqlite3.InterfaceError,
-    apsw.SQLITE_RANGE: sqlite3.InterfaceError,
-    apsw.SQLITE_CORRUPT: sqlite3.DatabaseError,
-    apsw.SQLITE_NOTADB: sqlite3.DatabaseError,
-    apsw.SQLITE_AUTH: sqlite3.DatabaseError,
+    apsw.SQLITE_TOOBIG: DataError,
+    apsw.SQLITE_CONSTRAINT: IntegrityError,
+    apsw.SQLITE_MISMATCH: IntegrityError,
+    apsw.SQLITE_MISUSE: InterfaceError,
+    apsw.SQLITE_RANGE: InterfaceError,
+    apsw.SQLITE_CORRUPT: DatabaseError,
+    apsw.SQLITE_NOTADB: DatabaseError,
+    apsw.SQLITE_AUTH: DatabaseError,
 }
 
 
@@ -28,11 +35,11 @@ def translated(error: Exception) -> Exception:
     if not isinstance(error, apsw.Error):
         return error
     if isinstance(error, apsw.ConnectionClosedError | apsw.CursorClosedError):
-        return sqlite3.ProgrammingError(CLOSED)
+        return ProgrammingError(CLOSED)
     if isinstance(error, apsw.BindingsError):
         text = str(error).partition("  Current offset")[0]
-        return sqlite3.ProgrammingError(text.replace(".  ", ". ").replace(" and there", ", and there"))
+        return ProgrammingError(text.replace(".  ", ". ").replace(" and there", ", and there"))
     if isinstance(error, apsw.ThreadingViolationError):
-        return sqlite3.ProgrammingError(str(error))
+        return ProgrammingError(str(error))
     code = getattr(error, "extendedresult", apsw.SQLITE_ERROR)
-    return with_code(_CLASSES.get(code & 0xFF, sqlite3.OperationalError)(str(error)), code)
+    return with_code(_CLASSES.get(code & 0xFF, OperationalError)(str(error)), code)

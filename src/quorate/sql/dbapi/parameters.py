@@ -4,6 +4,8 @@ import sqlite3
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from quorate.common.sql_errors import ProgrammingError
+
 ADAPTERS = sqlite3.adapters
 ADAPTER_KEYS = {kind: (kind, sqlite3.PrepareProtocol) for kind in (int, str, float, bytes, bool, type(None))}
 """The types that SQLite takes as they are, each with the key that an adapter for it would have."""
@@ -23,7 +25,7 @@ def bindable(parameters: Any) -> Any:
         if isinstance(parameters, Mapping):
             return _Named(parameters)
         if not hasattr(kind, "__getitem__"):
-            raise sqlite3.ProgrammingError("parameters are of unsupported type")
+            raise ProgrammingError("parameters are of unsupported type")
     return [_adapted(parameters[index], index + 1) for index in range(len(parameters))]
 
 
@@ -47,7 +49,7 @@ def _adapted(value: Any, label: int | str) -> Any:
     try:
         return memoryview(value)
     except TypeError:
-        raise sqlite3.ProgrammingError(
+        raise ProgrammingError(
             f"Error binding parameter {label}: type '{type(value).__name__}' is not supported"
         ) from None
 

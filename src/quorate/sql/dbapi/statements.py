@@ -1,10 +1,11 @@
 """What a connection remembers about the text of a statement."""
 
 import re
-import sqlite3
 from collections.abc import Iterator
 
 import apsw
+
+from quorate.common.sql_errors import DataError, ProgrammingError
 
 Columns = tuple[tuple[str, str | None], ...]
 """The name and the declared type of each column of a result."""
@@ -52,7 +53,7 @@ class Statement:
     )
 
     def __init__(self, engine: apsw.Connection, sql: str) -> None:
-        check_text(engine, sql, sqlite3.ProgrammingError)
+        check_text(engine, sql, ProgrammingError)
         self.text = _only_statement(sql) if ";" in sql else sql
         # What the application has written, if `text` was compiled from that.
         self.shown = self.text
@@ -88,7 +89,7 @@ def check_text(engine: apsw.Connection, sql: str, null_error: type[Exception]) -
     if not isinstance(sql, str):
         raise TypeError(f"the SQL must be str, not {type(sql).__name__}")
     if (len(sql) if sql.isascii() else len(sql.encode())) > engine.limit(apsw.SQLITE_LIMIT_SQL_LENGTH):
-        raise sqlite3.DataError("query string is too large")
+        raise DataError("query string is too large")
     if "\0" in sql:
         raise null_error("the query contains a null character")
 
@@ -115,5 +116,5 @@ def statements_in(script: str) -> Iterator[str]:
 def _only_statement(sql: str) -> str:
     first = next(statements_in(sql))
     if not _ONLY_BLANK.fullmatch(sql, len(first)):
-        raise sqlite3.ProgrammingError("You can only execute one statement at a time.")
+        raise ProgrammingError("You can only execute one statement at a time.")
     return first

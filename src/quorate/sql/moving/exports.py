@@ -6,9 +6,9 @@ from typing import Any, Final
 import apsw
 import psycopg
 
+from quorate.common.sql_errors import CommitUnknown
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
-from quorate.sql.errors import CommitUnknown
 from quorate.sql.files import snapshot
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, MoveReport, SchemaBuilder
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
+from quorate.common.sql_errors import DatabaseError
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
-from quorate.sql.errors import DatabaseError
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, MoveReport, SchemaBuilder
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, their_value

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from quorate.sql.errors import DatabaseError
+from quorate.common.sql_errors import DatabaseError
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.model import ColumnDefinition, listed
 from quorate.sqlcore import quoted

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import psycopg
 
+from quorate.common.sql_errors import DatabaseError
 from quorate.kernel.errors import UsageError
-from quorate.sql.errors import DatabaseError
 
 # These decide how values are printed, and keep the user's limits from ending or filtering a long copy.
 _SETTINGS: Final = """SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 import apsw
 
+from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.concurrent.driver import Driven, Driver
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
@@ -169,7 +170,7 @@ class TypedDriver:
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
         """Run a statement for each item, and return the number of changed rows."""
         if self._connection._statement(sql).verb not in _COMPILED:
-            raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+            raise ProgrammingError("executemany() can only execute DML statements.")
         parsed, rest, count = parse(sql), iter(items), 0
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):
             # NULL has every type. As an operand it needs a text of its own, but not as the value of a column.

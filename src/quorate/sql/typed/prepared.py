@@ -1,12 +1,12 @@
 """Keeps parsed and compiled statements. All connections of a client share them, so each is compiled once."""
 
-import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import apsw
 
+from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
@@ -55,7 +55,7 @@ class Parsed(NamedTuple):
                 ", ".join(f":{one}" for one in self.keys if isinstance(one, str))
                 or f"a sequence of {self.position_count}"
             )
-            raise sqlite3.ProgrammingError(f"the parameters do not match the statement, which needs {wanted}")
+            raise ProgrammingError(f"the parameters do not match the statement, which needs {wanted}")
         return tuple([None if one is None else library.type_of(one) for one in given]), list(map(library.encode, given))
 
 

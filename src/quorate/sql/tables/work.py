@@ -13,9 +13,9 @@ from sortedcontainers import SortedDict
 
 from quorate.api import SyncRangeTransaction
 from quorate.common.range_messages import KEY_BYTES_MAX, KEY_COUNT_MAX
+from quorate.common.sql_errors import DataError
 from quorate.kernel.errors import TooLarge
 from quorate.sql.databases.keys import Step
-from quorate.sql.errors import DataError
 
 Writes: TypeAlias = dict[bytes, bytes | None]
 Page: TypeAlias = dict[bytes, bytes]

@@ -10,15 +10,16 @@ from typing import Any, Final, Literal, Self, TypeAlias, TypeVar
 import apsw
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
+from quorate.common import sql_errors as errors
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
-from quorate.sql import errors, migration
-from quorate.sql.commits import commit_work
 from quorate.sql.databases.keys import Step
-from quorate.sql.engine import Engine, Result
-from quorate.sql.joined_tables import joined_tables
-from quorate.sql.schema import Row
+from quorate.sql.tables import migration
+from quorate.sql.tables.commits import commit_work
+from quorate.sql.tables.engine import Engine, Result
+from quorate.sql.tables.joined_tables import joined_tables
+from quorate.sql.tables.schema import Row
+from quorate.sql.tables.work import Work
 from quorate.sql.text import quoted, words_of
-from quorate.sql.work import Work
 
 T = TypeVar("T")
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]

@@ -6,9 +6,9 @@ is complete.
 
 from typing import Final
 
-from quorate.sql.errors import DataError, OperationalError
-from quorate.sql.schema import AFTER, ORDERED_BYTES_MAX, Index, Schema, Table, tables_of
-from quorate.sql.work import SCHEMA_KEY, Work
+from quorate.common.sql_errors import DataError, OperationalError
+from quorate.sql.tables.schema import AFTER, ORDERED_BYTES_MAX, Index, Schema, Table, tables_of
+from quorate.sql.tables.work import SCHEMA_KEY, Work
 
 STEP_ROW_COUNT: Final = 1_000
 _CURSOR: Final = b"sql:cursor:"

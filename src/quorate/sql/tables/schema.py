@@ -23,9 +23,9 @@ from msgspec import msgpack
 
 from quorate.common.range_messages import KEY_BYTES_MAX, Span
 from quorate.common.range_values import encode_ordered
-from quorate.sql.errors import IntegrityError, InternalError, unsupported
+from quorate.common.sql_errors import IntegrityError, InternalError, unsupported
+from quorate.sql.tables.work import Work
 from quorate.sql.text import quoted
-from quorate.sql.work import Work
 
 Row: TypeAlias = tuple[Any, ...]
 

@@ -30,7 +30,7 @@ from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.common.keys import cleanup_marker
 from quorate.common.limits import ARGUMENT_BYTES_MAX
 from quorate.kernel.errors import Conflict, DiskFull, IndefiniteError, OperationError, TooLarge, Unreachable
-from quorate.sql.work import JOURNAL, NOTICE_KEY, SCHEMA_KEY, Lock, Work, Writes
+from quorate.sql.tables.work import JOURNAL, NOTICE_KEY, SCHEMA_KEY, Lock, Work, Writes
 
 _OWN_KEYS: Final = (JOURNAL[0], SCHEMA_KEY + b"\0")
 """The journal, the notice and the schema. A change of these alone is not a conflict."""

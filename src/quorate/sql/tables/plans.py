@@ -18,8 +18,8 @@ import apsw
 
 from quorate.common.range_messages import Span
 from quorate.common.range_values import encode_ordered
-from quorate.sql.schema import AFTER, Index, Row, Table
-from quorate.sql.work import Work
+from quorate.sql.tables.schema import AFTER, Index, Row, Table
+from quorate.sql.tables.work import Work
 
 _OPERATORS: Final = {
     apsw.SQLITE_INDEX_CONSTRAINT_EQ: "=",

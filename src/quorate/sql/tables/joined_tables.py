@@ -6,9 +6,9 @@ from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client import InnerTransaction, Transaction
 from quorate.kernel.errors import Refused
 from quorate.services import run_function
-from quorate.sql.commits import hand_over
 from quorate.sql.databases.shared_transaction import ENTANGLED
-from quorate.sql.work import Work
+from quorate.sql.tables.commits import hand_over
+from quorate.sql.tables.work import Work
 
 
 class JoinedTables(InnerTransaction):
