@@ -42,12 +42,13 @@ from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import SimLoop
 from quorate.sim.nemesis import Aim, Atlas, Nemesis, Target
-from quorate.sim.observer import Observer, Sight
+from quorate.sim.observer import Observer
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
 from quorate.sim.repeats import NotRepeatable
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
+from quorate.sim.sights import Sight
 from quorate.sim.simulated_test import FailedElsewhere, campaign, settings, simulate
 from quorate.sim.simulated_trial import Outcome, Recipe, Setup, measured, run_trial, shrink_trial
 from quorate.sim.turns import BUSY_NS_MAX, LAG

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final, TextIO
 
-from quorate.sim.scheduler import Happening, SimHandle
+from quorate.sim.handles import Happening, SimHandle
 
 # How many nested coroutines are followed.
 DEPTH_MAX: Final = 12

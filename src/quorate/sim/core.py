@@ -27,8 +27,8 @@ from quorate.kernel import (
     TimerFired,
 )
 from quorate.sim.datagrams import OVERHEAD_BYTES
+from quorate.sim.handles import DEAD, OPEN, STALLED, Gate, Happening
 from quorate.sim.host import Host
-from quorate.sim.scheduler import DEAD, OPEN, STALLED, Gate, Happening
 from quorate.sim.world import World
 
 M = TypeVar("M", bound=Machine)

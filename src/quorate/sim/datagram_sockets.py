@@ -6,8 +6,9 @@ import socket
 from collections import deque
 from typing import Any, Final, NoReturn
 
-from quorate.sim.datagrams import DATAGRAM_BYTES_MAX, OVERHEAD_BYTES, SimDatagramSocket
+from quorate.sim.datagrams import DATAGRAM_BYTES_MAX, OVERHEAD_BYTES
 from quorate.sim.failures import Unsimulated
+from quorate.sim.interfaces import DatagramPort
 from quorate.sim.names import is_address, resolve
 from quorate.sim.program_sockets import ProgramSocket
 from quorate.sim.running import refusal
@@ -23,7 +24,7 @@ _GROUP_ADDRESS: Final = re.compile(r"<broadcast>|(22[4-9]|23\d|255)(\.\d+){3}|ff
 class DatagramSocket(ProgramSocket):
     """A UDP socket of one process. It is bound by `bind`, or when it first connects or sends."""
 
-    _port: SimDatagramSocket | None = None
+    _port: DatagramPort | None = None
     _remote: Address | None = None
 
     def __init__(self, *args: Any, **keywords: Any) -> None:
@@ -54,7 +55,7 @@ class DatagramSocket(ProgramSocket):
         self._port.loop = None
         self._bound = self._port.local
 
-    def _open_port(self) -> SimDatagramSocket:
+    def _open_port(self) -> DatagramPort:
         if self._closed or self._port is None:
             self.bind(("", 0))
         assert self._port is not None, "just bound"

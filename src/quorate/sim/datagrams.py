@@ -5,14 +5,11 @@ import errno
 import socket
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from quorate.sim.interfaces import HostLoop, HostProcess, Machine
 from quorate.sim.sockets import os_error
 from quorate.sim.transports import SocketInfo
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Host, Incarnation
-    from quorate.sim.loop import SimLoop
 
 DATAGRAM_BYTES_MAX: Final = 65_507
 # An Ethernet header, an IP header and a UDP header.
@@ -24,14 +21,14 @@ class SimDatagramSocket:
 
     def __init__(
         self,
-        incarnation: "Incarnation",
+        incarnation: HostProcess,
         local: tuple[str, int],
         receiver: Callable[[tuple[str, int], bytes], None],
         on_refused: Callable[[OSError], None] | None = None,
     ) -> None:
         self.incarnation = incarnation
         # The loop that runs the callbacks; None: the kernel does, also while the program is stalled.
-        self.loop: SimLoop | None = incarnation.loop
+        self.loop: HostLoop | None = incarnation.loop
         self.local = local
         self.is_closed = False
         self._receiver = receiver
@@ -56,7 +53,7 @@ class SimDatagramSocket:
         if observer is not None and not delays:
             observer.missed(departs_at, source, target, payload)
 
-    def _arrive(self, target: "Host", port: int, payload: bytes) -> None:
+    def _arrive(self, target: Machine, port: int, payload: bytes) -> None:
         source = self.incarnation.host
         if not target.is_up or source.world.links.is_cut(source.number, target.number):
             return
@@ -93,7 +90,7 @@ class SimDatagramSocket:
 class SimDatagramTransport(asyncio.DatagramTransport):
     """A UDP endpoint for an asyncio protocol."""
 
-    def __init__(self, loop: "SimLoop", local: tuple[str, int], protocol: Any, remote: tuple[str, int] | None) -> None:
+    def __init__(self, loop: HostLoop, local: tuple[str, int], protocol: Any, remote: tuple[str, int] | None) -> None:
         super().__init__(
             {"sockname": local, "peername": remote, "socket": SocketInfo(socket.SOCK_DGRAM, local, remote)}
         )

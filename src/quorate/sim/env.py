@@ -4,22 +4,19 @@ import asyncio
 import errno
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from quorate.env import Address, Endpoint, Env, File, Listener, Timer
 from quorate.kernel import Duration, Instant
-from quorate.sim.datagrams import DATAGRAM_BYTES_MAX, SimDatagramSocket
+from quorate.sim.datagrams import DATAGRAM_BYTES_MAX
 from quorate.sim.disk import Inode
 from quorate.sim.futures import settle
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
+from quorate.sim.interfaces import DatagramPort, HostProcess
 
 
 class SimClock:
     """The clocks of one host, for one process."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self._incarnation = incarnation
         self._host = incarnation.host
         self._loop = incarnation.loop
@@ -46,7 +43,7 @@ class SimClock:
 class SimEndpoint:
     """One open datagram socket."""
 
-    def __init__(self, socket: SimDatagramSocket, name: str) -> None:
+    def __init__(self, socket: DatagramPort, name: str) -> None:
         self._socket = socket
         self._name = name
 
@@ -68,7 +65,7 @@ class SimEndpoint:
 class SimNetwork:
     """Unreliable datagrams of one process."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self._incarnation = incarnation
 
     async def listen(self, address: Address, receiver: Callable[[Address, bytes], None]) -> Endpoint:
@@ -104,7 +101,7 @@ class SimListener:
 class SimStreams:
     """Reliable byte streams of one process."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self._incarnation = incarnation
 
     async def connect(
@@ -129,7 +126,7 @@ class SimStreams:
 class SimFile:
     """One open file."""
 
-    def __init__(self, incarnation: "Incarnation", name: str, inode: Inode) -> None:
+    def __init__(self, incarnation: HostProcess, name: str, inode: Inode) -> None:
         self.name = name
         self._incarnation = incarnation
         self._disk = incarnation.host.disk
@@ -193,7 +190,7 @@ class SimFile:
 class SimDirectory:
     """The disk of one host, for one process."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self._incarnation = incarnation
         self._disk = incarnation.host.disk
 
@@ -234,7 +231,7 @@ class SimDirectory:
         return self._disk.free_bytes
 
 
-def make_env(incarnation: "Incarnation") -> Env:
+def make_env(incarnation: HostProcess) -> Env:
     """Return the Env of one process."""
     host = incarnation.host
     buggify = host.world.buggify
@@ -253,7 +250,7 @@ def make_env(incarnation: "Incarnation") -> Env:
     )
 
 
-def _check_own(incarnation: "Incarnation", address: Address) -> None:
+def _check_own(incarnation: HostProcess, address: Address) -> None:
     host = incarnation.host
     if address.host not in {"", "0.0.0.0"} and host.world.find(address.host, host) is not host:
         raise OSError(errno.EADDRNOTAVAIL, f"{address} is not an address of {host.name}")

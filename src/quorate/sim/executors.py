@@ -3,13 +3,11 @@
 import asyncio
 import concurrent.futures
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.futures import settle
+from quorate.sim.interfaces import HostLoop
 from quorate.sim.running import between_tasks, current
-
-if TYPE_CHECKING:
-    from quorate.sim.loop import SimLoop
 
 DELAY_NS_MAX: Final = 200_000
 
@@ -17,7 +15,7 @@ DELAY_NS_MAX: Final = 200_000
 class Executors:
     """The executors of one event loop."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
         self._default: concurrent.futures.Executor | None = None
 

@@ -13,14 +13,12 @@ import sys
 import warnings
 import weakref
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.foreign import patched
+from quorate.sim.interfaces import Surroundings
 from quorate.sim.running import running_incarnation
 from quorate.sim.scheduler import COLLECT_MASK
-
-if TYPE_CHECKING:
-    from quorate.sim.world import World
 
 # Maximum number of awaits in the `finally` blocks of one coroutine; a coroutine with more is kept forever.
 CLOSE_COUNT_MAX: Final = 100
@@ -36,7 +34,7 @@ BATCH_COUNT: Final = 8
 
 class _Graveyard:
     def __init__(self) -> None:
-        self.worlds: dict[World, None] = {}
+        self.worlds: dict[Surroundings, None] = {}
         self.unclosable: list[object] = []
         self.is_burying = False
         # The next sweep is due at this many allocated blocks; within `burying`, at this many worlds.
@@ -49,7 +47,7 @@ _yard: Final = _Graveyard()
 ctypes.pythonapi.Py_IncRef(ctypes.py_object(_yard))
 
 
-def keep(world: "World") -> None:
+def keep(world: Surroundings) -> None:
     """Protect a world in which a process has ended from ordinary garbage collection."""
     _yard.worlds[world] = None
 
@@ -74,7 +72,7 @@ def burying() -> Iterator[None]:
             gc.enable()
 
 
-def bury(world: "World") -> None:
+def bury(world: Surroundings) -> None:
     """Run the `finally` blocks of a closed world, within `burying`. Complexity: amortised O(objects of the run)."""
     if not _yard.is_burying or not world.ended:
         return
@@ -125,7 +123,7 @@ def _sweep() -> None:
 
 
 @contextlib.contextmanager
-def as_dead(world: "World") -> Iterator[None]:
+def as_dead(world: Surroundings) -> Iterator[None]:
     """Run code in an ended process of a world, and drop its output, log lines, warnings and errors."""
     logger: Any = logging.Logger
     outer, before = asyncio._get_running_loop(), (sys.stdout, sys.unraisablehook, logger.handle)
@@ -145,7 +143,7 @@ def _drop(*_: object) -> None:
     pass
 
 
-def _close_tasks(world: "World") -> None:
+def _close_tasks(world: Surroundings) -> None:
     world.is_buried = True
     for process in world.ended:
         for remains in process.remains:

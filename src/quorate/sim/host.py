@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final
 
 from quorate.env import Env
 from quorate.kernel import Duration, NodeId
@@ -18,28 +18,20 @@ from quorate.sim.disk import DiskPolicy, SimDisk
 from quorate.sim.env import make_env
 from quorate.sim.failures import Revoked
 from quorate.sim.graveyard import keep
+from quorate.sim.handles import DEAD, OPEN, STALLED, Gate, SimHandle
+from quorate.sim.interfaces import DatagramPort, HostLoop, HostProcess, Surroundings
 from quorate.sim.loop import SimLoop
 from quorate.sim.running import current, outside, running_incarnation
-from quorate.sim.scheduler import BUSY_COUNT, DEAD, OPEN, STALLED, Gate, SimHandle
-from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket
+from quorate.sim.scheduler import BUSY_COUNT
+from quorate.sim.sockets import DESCRIPTOR_MIN, Acceptor, SimSocket
 from quorate.sim.threads import Threads, never
 from quorate.sim.time import BILLION, HostTime
-
-if TYPE_CHECKING:
-    from quorate.sim.world import World
 
 Main = Callable[[Env], Coroutine[Any, Any, Any]]
 
 EPHEMERAL_PORT_MIN: Final = 32_768
 EPHEMERAL_PORT_MAX: Final = 60_999
 CLOCK_READING_NS: Final = 1_000
-
-
-class Acceptor(Protocol):
-    """Receives the connections of a listening port."""
-
-    def accept(self, sock: SimSocket) -> None:
-        """Take one connection from the kernel, even while the program is stalled."""
 
 
 class Incarnation:
@@ -61,7 +53,7 @@ class Incarnation:
         # Release what the operating system would release.
         self.on_end: list[Callable[[], None]] = []
         self.threads = Threads(self)
-        self.loops: list[SimLoop] = []
+        self.loops: list[HostLoop] = []
         # For programs that do not use `Env`: their random stream, the random stream of OpenSSL, and the
         # time of the last `uuid1`.
         self.chance: random.Random | None = None
@@ -169,7 +161,7 @@ class Incarnation:
 class Host:
     """One machine. It outlives its processes and owns the disk and the clocks."""
 
-    def __init__(self, world: "World", *, name: str, number: int, node: NodeId, disk: DiskPolicy) -> None:
+    def __init__(self, world: Surroundings, *, name: str, number: int, node: NodeId, disk: DiskPolicy) -> None:
         self.world = world
         self.name = name
         self.number = number
@@ -185,7 +177,7 @@ class Host:
         self.boot_count = 0
         self.incarnation: Incarnation | None = None
         self.listeners: dict[int, Acceptor] = {}
-        self.datagrams: dict[int, SimDatagramSocket] = {}
+        self.datagrams: dict[int, DatagramPort] = {}
         # Directories created below the mount; they survive crashes and power cuts.
         self.directories: dict[str, None] = {}
         self.main: Main | None = None
@@ -372,7 +364,7 @@ class Host:
 
     def bind_datagrams(
         self,
-        incarnation: Incarnation,
+        incarnation: HostProcess,
         local: tuple[str, int],
         receiver: Callable[[tuple[str, int], bytes], None],
         on_refused: Callable[[OSError], None] | None = None,
@@ -381,8 +373,8 @@ class Host:
         port = local[1] or self.ephemeral_port()
         if port in self.datagrams:
             raise OSError(errno.EADDRINUSE, f"address {self.name}:{port} is in use")
-        self.datagrams[port] = SimDatagramSocket(incarnation, (local[0], port), receiver, on_refused)
-        return self.datagrams[port]
+        bound = self.datagrams[port] = SimDatagramSocket(incarnation, (local[0], port), receiver, on_refused)
+        return bound
 
     def accept(self, sock: SimSocket) -> None:
         """Accept a new connection. The kernel does so at once, the program when it runs."""

@@ -7,23 +7,20 @@ import ssl
 import sys
 from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.futures import settle
+from quorate.sim.interfaces import HostLoop, HostProcess, Machine
 from quorate.sim.names import resolve
 from quorate.sim.sockets import SimSocket, os_error
 from quorate.sim.tls import make_shell
 from quorate.sim.transports import SimTransport, SocketInfo
 
-if TYPE_CHECKING:
-    from quorate.sim.host import Host, Incarnation
-    from quorate.sim.loop import SimLoop
-
 SYN_PAUSE_NS: Final = 1_000_000_000
 PACKET_BYTES: Final = 40
 
 
-async def connect(loop: "SimLoop", name: Any, port: int) -> SimSocket:
+async def connect(loop: HostLoop, name: Any, port: int) -> SimSocket:
     """Return a connected socket; raise OSError if the attempt is refused, unreachable or timed out."""
     target = resolve(loop.incarnation.host, name)
     done: asyncio.Future[SimSocket] = loop.create_future()
@@ -36,8 +33,8 @@ class Dial:
 
     def __init__(
         self,
-        incarnation: "Incarnation",
-        target: "Host",
+        incarnation: HostProcess,
+        target: Machine,
         port: int,
         done: "asyncio.Future[SimSocket]",
         enter: Callable[..., object],
@@ -115,7 +112,7 @@ class SimServer(asyncio.AbstractServer):
 
     def __init__(
         self,
-        loop: "SimLoop",
+        loop: HostLoop,
         addresses: list[tuple[str, int]],
         factory: Callable[[], asyncio.BaseProtocol],
         tls: ssl.SSLContext | None,

@@ -11,23 +11,21 @@ import sys
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.sim.executors import Executors
 from quorate.sim.failures import Deadlock, Unsimulated
 from quorate.sim.futures import SimFuture, SimTask
+from quorate.sim.handles import DEAD, OPEN, SimHandle
+from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.network import Network
 from quorate.sim.pipes import PipeCalls
 from quorate.sim.program_sockets import SocketCalls
 from quorate.sim.refused import Refused
 from quorate.sim.running import current, refusal, running_incarnation
-from quorate.sim.scheduler import DEAD, OPEN, SimHandle
 from quorate.sim.sendfile import FileSending
 from quorate.sim.signals import Signals
 from quorate.sim.turns import sleeps_to_cancel
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 log = logging.getLogger("quorate.sim")
 
@@ -43,13 +41,13 @@ _PARTS: tuple[Any, ...] = (Network, SocketCalls, FileSending, PipeCalls, Executo
 _INTERFACE = frozenset(name for name in vars(asyncio.AbstractEventLoop) if not name.startswith("_"))
 
 
-class SimLoop(Refused, asyncio.AbstractEventLoop):
+class SimLoop(Refused, HostLoop):
     """The event loop of one process of a host.
 
     Its parts provide the other methods of `asyncio.AbstractEventLoop`, under the same names.
     """
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self.incarnation = incarnation
         self._gate = incarnation.gate
         incarnation.loops.append(self)

@@ -4,11 +4,9 @@ import errno
 import os
 import re
 import socket
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from quorate.sim.host import Host
-    from quorate.sim.world import World
+from quorate.sim.interfaces import Machine
 
 _LOCAL_NAMES: Final = frozenset({"", "0", "localhost", "localhost.localdomain", "ip6-localhost"})
 _LOCAL_ADDRESS: Final = re.compile(r"127(\.\d+){1,3}|0\.0\.0\.0|[0:]*:0*1?(%\w+)?")
@@ -20,15 +18,7 @@ def is_local(name: str) -> bool:
     return name in _LOCAL_NAMES or name.endswith(".localhost") or _LOCAL_ADDRESS.fullmatch(name) is not None
 
 
-def server_host(world: "World", name: str, port: int) -> "Host":
-    """Return the host for a ready-made server. One on `localhost` has its own, to which all hosts forward that port."""
-    if not is_local(name):
-        return world.host(name)
-    host = world.forwarded[port] = world.host(f"localhost:{port}")
-    return host
-
-
-def resolve(asker: "Host", name: Any) -> "Host":
+def resolve(asker: Machine, name: Any) -> Machine:
     """Return the host with a name or address; raise gaierror if there is none, or if its name server is cut off."""
     found = asker.world.find(name, asker)
     if found is None:
@@ -58,7 +48,7 @@ def port_of(service: Any) -> int:
 
 
 def address_info(
-    asker: "Host",
+    asker: Machine,
     host: Any,
     port: Any,
     family: int = 0,
@@ -71,7 +61,7 @@ def address_info(
     return [(socket.AF_INET, type or socket.SOCK_STREAM, proto or socket.IPPROTO_TCP, "", address)]
 
 
-def addresses_of(host: "Host", name: Any, port: int | None) -> list[tuple[str, int]]:
+def addresses_of(host: Machine, name: Any, port: int | None) -> list[tuple[str, int]]:
     """Return where a server binds: this host's own address, whatever wildcard was written."""
     names = name if isinstance(name, list | tuple) else [name]
     found = []

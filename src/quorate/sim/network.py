@@ -4,21 +4,19 @@ import asyncio
 import errno
 import ssl as tls
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.datagram_sockets import DatagramSocket
 from quorate.sim.datagrams import SimDatagramTransport
 from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
+from quorate.sim.interfaces import HostLoop
 from quorate.sim.listeners import SimServer, connect
 from quorate.sim.names import address_info, addresses_of, is_address, port_of, resolve
 from quorate.sim.program_sockets import own_socket
 from quorate.sim.running import refusal
 from quorate.sim.tls import make_shell
 from quorate.sim.transports import SimTransport
-
-if TYPE_CHECKING:
-    from quorate.sim.loop import SimLoop
 
 Factory = Callable[[], asyncio.BaseProtocol]
 
@@ -31,7 +29,7 @@ SLOW_LOOKUP_SHARE: Final = 0.1
 class Network:
     """The network of one process."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
         self._host = loop.incarnation.host
 

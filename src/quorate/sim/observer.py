@@ -1,48 +1,22 @@
 """Records the packets, events and log lines of a run. They are decoded and drawn only if a report needs them."""
 
-import logging
 from collections import deque
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from quorate.kernel.deprecation import old_code, warn_deprecated
-from quorate.sim.running import running_incarnation
+from quorate.kernel.deprecation import warn_deprecated
+from quorate.sim.sights import Named, Sight
 
 if TYPE_CHECKING:
     from quorate.kernel import spacetime
-    from quorate.sim.host import Host
 
 ROW_COUNT_MAX: Final = 60
 # Beyond either limit, the oldest events are dropped.
 SIGHT_COUNT_MAX: Final = 100_000
 CONTENT_BYTES_MAX: Final = 64 << 20
-
-
-class _WithOldArguments(msgspec.StructMeta):
-    def __call__(self, *args: Any, **keywords: Any) -> Any:
-        if "text" in keywords or (len(args) > 3 and args[3] not in ("event", "fault", "lost", "log", "note")):
-            return old_code("sim").sight(*args, **keywords)
-        return super().__call__(*args, **keywords)
-
-
-class Sight(msgspec.Struct, frozen=True, gc=False, metaclass=_WithOldArguments):
-    """One recorded event: a packet that arrived or was held, or an event on a host."""
-
-    # True time in nanoseconds at which it arrived or happened.
-    at: int
-    host: str
-    # A description, or the payload of a packet.
-    content: str | bytes
-    kind: "spacetime.Kind" = "event"
-    # The sender and the time of sending; None for an event on a host.
-    source: str | None = None
-    sent_at: int | None = None
-    # Identifies one direction of a connection; None for a datagram.
-    stream: Hashable = None
 
 
 # Skips the test for old arguments, because every packet becomes a sight.
@@ -67,7 +41,7 @@ class Observer:
         self._content_bytes = 0
 
     def arrived(
-        self, at: int, source: "Host", target: "Host", sent_at: int, parts: Sequence[bytes], *, stream: Hashable = None
+        self, at: int, source: Named, target: Named, sent_at: int, parts: Sequence[bytes], *, stream: Hashable = None
     ) -> None:
         """Record a packet that reached a host."""
         payload = b"".join(parts)
@@ -75,7 +49,7 @@ class Observer:
             self.on_payload(source.name, target.name, payload)
         self._add(_new_sight(at, target.name, payload, "event", source.name, sent_at, stream))
 
-    def missed(self, at: int, source: "Host", target: "Host", content: str | bytes) -> None:
+    def missed(self, at: int, source: Named, target: Named, content: str | bytes) -> None:
         """Record a packet that did not reach a host."""
         self._add(_new_sight(at, target.name, content, "lost", source.name))
 
@@ -96,26 +70,3 @@ class Observer:
         from quorate.sim.report import rows_of
 
         return spacetime.to_text(rows_of(self, row_count_max))
-
-
-@contextmanager
-def observing_logs() -> Iterator[None]:
-    """Record what programs on hosts log. Levels and handlers stay as they are, so the run does not change."""
-    original = logging.getLogRecordFactory()
-
-    def make_record(*args: Any, **keywords: Any) -> logging.LogRecord:
-        record = original(*args, **keywords)
-        incarnation = running_incarnation()
-        if incarnation is not None and (observer := incarnation.host.world.links.observer) is not None:
-            # As in `logging`, a message that cannot be formatted must not fail the program.
-            with suppress(Exception):
-                cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
-                text = f"{record.levelname} {record.name}: {record.getMessage()}{cause}"
-                observer.happened(incarnation.host.world.now, incarnation.host.name, text, "log")
-        return record
-
-    logging.setLogRecordFactory(make_record)
-    try:
-        yield
-    finally:
-        logging.setLogRecordFactory(original)

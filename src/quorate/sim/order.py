@@ -93,7 +93,7 @@ class PriorityOrder(RandomOrder):
         return handle
 
 
-def draw_order(order: Order, dice: Stream) -> RandomOrder | None:
+def draw_order(order: str, dice: Stream) -> RandomOrder | None:
     """Return the strategy of one run; None for asyncio's order, which a calm draw also gives."""
     draw = dice.draw()
     if order in {"real", "fifo"} or draw >= (0.8 if order == "mixed" else 0.999):

@@ -1,13 +1,10 @@
 """Named shapes of partitions, over the directed cuts of `Links`."""
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from quorate.sim.choices import Stream
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Host
-    from quorate.sim.world import World
+from quorate.sim.sights import Named
+from quorate.sim.sockets import Wiring
 
 Groups = Sequence[Sequence[int]]
 
@@ -15,21 +12,20 @@ Groups = Sequence[Sequence[int]]
 class Partitions:
     """Cuts and heals links by host number or host."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, world: Wiring) -> None:
         self._cut = world.links.cut
         self._cuts_names = False
 
-    def cut(self, source: "Host | int", target: "Host | int") -> None:
+    def cut(self, source: Named | int, target: Named | int) -> None:
         """Block one direction."""
         self._cut[_number(source), _number(target)] = None
 
-    def cut_both(self, one: "Host | int", other: "Host | int") -> None:
+    def cut_both(self, one: Named | int, other: Named | int) -> None:
         """Block both directions."""
         self.cut(one, other)
         self.cut(other, one)
 
-    def split(self, groups: Iterable[Iterable["Host | int"]]) -> None:
+    def split(self, groups: Iterable[Iterable[Named | int]]) -> None:
         """Cut all links between groups; hosts in no group keep their links."""
         sides = [[_number(host) for host in group] for group in groups]
         for left in range(len(sides)):
@@ -38,7 +34,7 @@ class Partitions:
                     for other in sides[right]:
                         self.cut_both(one, other)
 
-    def isolate(self, host: "Host | int", others: Iterable["Host | int"]) -> None:
+    def isolate(self, host: Named | int, others: Iterable[Named | int]) -> None:
         """Cut a host off from all others."""
         for other in others:
             if _number(other) != _number(host):
@@ -116,5 +112,5 @@ def _ring(members: Sequence[int]) -> list[tuple[int, int]]:
     return cuts
 
 
-def _number(host: "Host | int") -> int:
+def _number(host: Named | int) -> int:
     return host if isinstance(host, int) else host.number

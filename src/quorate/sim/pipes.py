@@ -7,13 +7,10 @@ import os
 import stat
 from asyncio import unix_events
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.sockets import os_error
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
-    from quorate.sim.loop import SimLoop
 
 # As on Linux: the capacity, and the longest write that is never split.
 PIPE_BYTES: Final = 64 << 10
@@ -25,7 +22,7 @@ class PipeEnd(io.RawIOBase):
 
     other: "PipeEnd"
 
-    def __init__(self, incarnation: "Incarnation", content: bytearray, *, is_reader: bool) -> None:
+    def __init__(self, incarnation: HostProcess, content: bytearray, *, is_reader: bool) -> None:
         super().__init__()
         self.name = incarnation.add_descriptor(self)
         self.is_blocking = True
@@ -96,7 +93,7 @@ class PipeEnd(io.RawIOBase):
         super().close()
 
 
-def make_pipe(incarnation: "Incarnation", flags: int = 0) -> tuple[int, int]:
+def make_pipe(incarnation: HostProcess, flags: int = 0) -> tuple[int, int]:
     """Return the descriptors for reading and writing."""
     content = bytearray()
     reader, writer = (PipeEnd(incarnation, content, is_reader=is_reader) for is_reader in (True, False))
@@ -108,7 +105,7 @@ def make_pipe(incarnation: "Incarnation", flags: int = 0) -> tuple[int, int]:
 class PipeCalls:
     """The methods of asyncio's interface for pipes. The transports are asyncio's own."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
 
     async def connect_read_pipe(self, protocol_factory: Callable[[], Any], pipe: Any) -> tuple[Any, Any]:

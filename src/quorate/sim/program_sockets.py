@@ -7,19 +7,16 @@ from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partialmethod
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.futures import settle
+from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.listeners import Dial, connect
 from quorate.sim.names import resolve
 from quorate.sim.pipes import PipeEnd
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import DESCRIPTOR_MIN, SimSocket, os_error
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
-    from quorate.sim.loop import SimLoop
 
 
 class ProgramSocket(socket.socket):
@@ -375,7 +372,7 @@ def descriptor_of(file: Any) -> int:
     return file if isinstance(file, int) else int(file.fileno())
 
 
-def socket_of(incarnation: "Incarnation", file: Any) -> ProgramSocket | PipeEnd:
+def socket_of(incarnation: HostProcess, file: Any) -> ProgramSocket | PipeEnd:
     """Return the socket or pipe for which a program wants to wait."""
     if descriptor_of(file) < 0:
         raise ValueError("file descriptor cannot be a negative integer")
@@ -388,7 +385,7 @@ def socket_of(incarnation: "Incarnation", file: Any) -> ProgramSocket | PipeEnd:
 class SocketCalls:
     """The methods of asyncio's interface for sockets that the program created."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
         # (Descriptor, condition) → its callback in `Scheduler.watches`.
         self._watches: dict[tuple[int, str], Callable[[], None]] = {}

@@ -7,14 +7,14 @@ from html import escape
 from typing import Final
 
 from quorate.kernel import spacetime
-from quorate.sim.observer import Observer, Sight
 from quorate.sim.payloads import Decoder
 from quorate.sim.postgres_payloads import decoder_for
+from quorate.sim.sights import Recording, Sight
 
 PAGE_ROW_COUNT_MAX: Final = 600
 
 
-def rows_of(observer: Observer, row_count_max: int) -> list[spacetime.Row]:
+def rows_of(observer: Recording, row_count_max: int) -> list[spacetime.Row]:
     """Return the events that are nearest to a fault or to the end of the run, with a note for each gap."""
     sights = list(observer.sights)
     centres = [*(place for place, sight in enumerate(sights) if sight.kind == "fault"), len(sights) - 1]
@@ -61,7 +61,7 @@ def _texts(sights: Sequence[Sight]) -> list[str]:
     return texts
 
 
-def failure_page(test: str, lines: Sequence[str], error: BaseException, observer: Observer) -> str:
+def failure_page(test: str, lines: Sequence[str], error: BaseException, observer: Recording) -> str:
     """Return one HTML page with the error, the lines of the report, the diagram and the traceback."""
 
     def block(parts: Sequence[str], separator: str = "") -> str:

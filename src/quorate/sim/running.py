@@ -4,17 +4,15 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
-    from quorate.sim.threads import SimThread
+from quorate.sim.interfaces import HostProcess, HostThread
 
 
 class _Current(threading.local):
     # The process of code that runs without an event loop.
-    incarnation: "Incarnation | None" = None
-    thread: "SimThread | None" = None
+    incarnation: HostProcess | None = None
+    thread: HostThread | None = None
     import_depth = 0
 
 
@@ -49,13 +47,13 @@ def between_tasks() -> Iterator[None]:
         asyncio._enter_task(loop, task)
 
 
-def running_incarnation() -> "Incarnation | None":
+def running_incarnation() -> HostProcess | None:
     """Return the process whose program runs at this moment; None outside every host."""
     loop = asyncio._get_running_loop()
     if loop is None:
         return current.incarnation
     # Only the loops of hosts have this attribute.
-    found: Incarnation | None = getattr(loop, "incarnation", None)
+    found: HostProcess | None = getattr(loop, "incarnation", None)
     return found
 
 

@@ -2,13 +2,11 @@
 
 import os
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from quorate.sim.interfaces import HostLoop
 from quorate.sim.program_sockets import own_socket
 from quorate.sim.transports import SimTransport
-
-if TYPE_CHECKING:
-    from quorate.sim.loop import SimLoop
 
 PART_BYTES: Final = 64 << 10
 
@@ -16,7 +14,7 @@ PART_BYTES: Final = 64 << 10
 class FileSending:
     """Sends files in parts, each when the connection has taken the one before."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
 
     async def sendfile(

@@ -4,18 +4,16 @@ import asyncio
 import contextlib
 import pkgutil
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
+from typing import Final, Generic, Self, TypeVar
 
 import msgspec
 
 from quorate.kernel.errors import UsageError
 from quorate.sim.failures import Unsimulated
 from quorate.sim.fake_tls import TLS_HANDSHAKE, decrypted
+from quorate.sim.host import Host
+from quorate.sim.interfaces import Surroundings
 from quorate.sim.running import outside, refusal
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Host
-    from quorate.sim.world import World
 
 T = TypeVar("T")
 
@@ -27,7 +25,7 @@ NODE_COUNT_MAX: Final = 9
 class Cluster:
     """The production server of Quorate on some hosts, each with a Redis port."""
 
-    def __init__(self, world: "World", scheme: str, names: list[str]) -> None:
+    def __init__(self, world: Surroundings, scheme: str, names: list[str]) -> None:
         try:
             with outside():
                 kind = pkgutil.resolve_name(CLUSTER)
@@ -68,7 +66,7 @@ class Fake(Generic[T]):
     """The service of another party. It records each request before it answers, and the record survives crashes."""
 
     def __init__(
-        self, host: "Host", port: int, talk: Callable[..., Awaitable[None]], *, more_ports: Sequence[int] = ()
+        self, host: Host, port: int, talk: Callable[..., Awaitable[None]], *, more_ports: Sequence[int] = ()
     ) -> None:
         self.host = host
         self.received: list[T] = []

@@ -1,16 +1,15 @@
 """The signal handlers of an event loop. `Host.stop` calls them."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from quorate.sim.loop import SimLoop
+from quorate.sim.interfaces import HostLoop
 
 
 class Signals:
     """Stores handlers in the loop's process, as `signal.signal` does."""
 
-    def __init__(self, loop: "SimLoop") -> None:
+    def __init__(self, loop: HostLoop) -> None:
         self._loop = loop
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:

@@ -16,13 +16,13 @@ import msgspec
 from quorate.kernel import Duration, decode_text, seconds
 from quorate.kernel.errors import UsageError
 from quorate.sim.coverage import Coverage
+from quorate.sim.diagnosis import observing_logs
 from quorate.sim.disk import DiskPolicy
 from quorate.sim.faults import KINDS, Mix, kind_of
 from quorate.sim.foreign import patched
 from quorate.sim.graveyard import burying, maybe_free
 from quorate.sim.links import LinkPolicy, TCPPolicy
 from quorate.sim.nemesis import Atlas
-from quorate.sim.observer import observing_logs
 from quorate.sim.order import Order
 from quorate.sim.repeats import Repeats, different_answer
 from quorate.sim.shared_state import shared_globals

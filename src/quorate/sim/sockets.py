@@ -8,10 +8,12 @@ Not modelled: congestion control, keep-alive probes, ICMP.
 import errno
 import os
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
-if TYPE_CHECKING:
-    from quorate.sim.host import Host
+from quorate.sim.handles import Gate
+from quorate.sim.links import Links
+from quorate.sim.scheduler import Scheduler
+from quorate.sim.sights import Named
 
 # Simulated descriptors begin here: no process has this many real ones.
 DESCRIPTOR_MIN: Final = 1 << 28
@@ -25,6 +27,35 @@ ACCEPT: Final = 2
 def os_error(number: int) -> OSError:
     """Return the subclass of OSError for an error number."""
     return OSError(number, os.strerror(number))
+
+
+class Acceptor(Protocol):
+    """Receives the connections of a listening port."""
+
+    def accept(self, sock: "SimSocket") -> None:
+        """Take one connection from the kernel, even while the program is stalled."""
+
+
+class Wiring(Protocol):
+    """What carries packets between hosts."""
+
+    links: Links
+    scheduler: Scheduler
+
+
+class Kernel(Named, Acceptor, Protocol):
+    """What a connection needs of its host."""
+
+    kernel_gate: Gate
+    is_up: bool
+    power_count: int
+
+    @property
+    def world(self) -> Wiring:
+        """The links and the time."""
+
+    def departs_at(self) -> int:
+        """Return the true time at which a packet leaves that is sent now."""
 
 
 class Owner(Protocol):
@@ -51,7 +82,7 @@ class Segment:
 class SimSocket:
     """One end of a connection, in the kernel of its host."""
 
-    def __init__(self, host: "Host", *, local: tuple[str, int], remote: tuple[str, int]) -> None:
+    def __init__(self, host: Kernel, *, local: tuple[str, int], remote: tuple[str, int]) -> None:
         self.host = host
         self.local = local
         self.remote = remote

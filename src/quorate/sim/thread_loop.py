@@ -5,17 +5,16 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.executors import Executors
+from quorate.sim.handles import SimHandle
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.loop import BILLION, SimLoop, finalize_generator
 from quorate.sim.order import draw_order
-from quorate.sim.scheduler import Killed, SimHandle
+from quorate.sim.scheduler import Killed
 from quorate.sim.threads import never
 from quorate.sim.turns import Turns
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 # A busy loop gives the rest of the world a turn after this many callbacks, which count as this much time.
 SLICE_COUNT: Final = 1_000
@@ -25,7 +24,7 @@ SLICE_S: Final = 0.01
 class ThreadLoop(SimLoop):
     """An event loop with its own queue of ready callbacks."""
 
-    def __init__(self, incarnation: "Incarnation", *, is_uvloop: bool = False) -> None:
+    def __init__(self, incarnation: HostProcess, *, is_uvloop: bool = False) -> None:
         super().__init__(incarnation)
         self.is_uvloop |= is_uvloop and self._turns is not None
         self._gate = incarnation.threads.gate

@@ -15,19 +15,18 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
 from quorate.sim.choices import Stream
 from quorate.sim.failures import Deadlock, ScriptFailed
 from quorate.sim.futures import settle
+from quorate.sim.handles import STALLED, Gate
+from quorate.sim.interfaces import HostProcess, HostThread
 from quorate.sim.own_code import is_own_code
 from quorate.sim.running import between_tasks, current, outside
-from quorate.sim.scheduler import STALLED, Gate, Killed
+from quorate.sim.scheduler import Killed
 from quorate.sim.time import BILLION
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 THREAD_COUNT_MAX: Final = 1_000
 SWITCH_NS_MAX: Final = 100_000
@@ -154,7 +153,7 @@ class SimThread:
 class Threads:
     """The threads of one process."""
 
-    def __init__(self, incarnation: "Incarnation") -> None:
+    def __init__(self, incarnation: HostProcess) -> None:
         self.incarnation = incarnation
         self.scheduler = incarnation.host.world.scheduler
         # Threads continue while the host's own event loop is blocked, so they have their own gate.
@@ -162,7 +161,7 @@ class Threads:
         # By the `id` of the `threading.Thread`, in order of start.
         self.running: dict[int, SimThread] = {}
         # The first thread of a synchronous program.
-        self.main: SimThread | None = None
+        self.main: HostThread | None = None
         # This process's copy of each executor that it has used.
         self.pools: dict[Any, Any] = {}
 

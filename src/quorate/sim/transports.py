@@ -7,14 +7,12 @@ import socket
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.sim.futures import settle
-from quorate.sim.scheduler import DEAD
+from quorate.sim.handles import DEAD
+from quorate.sim.interfaces import HostLoop
 from quorate.sim.sockets import SimSocket
-
-if TYPE_CHECKING:
-    from quorate.sim.loop import SimLoop
 
 log = logging.getLogger("quorate.sim")
 
@@ -59,7 +57,7 @@ class SocketInfo:
 class SimTransport(asyncio.Transport):
     """A connection of one process; calls its protocol exactly as asyncio's own transports do."""
 
-    def __init__(self, loop: "SimLoop", sock: SimSocket, protocol: asyncio.BaseProtocol) -> None:
+    def __init__(self, loop: HostLoop, sock: SimSocket, protocol: asyncio.BaseProtocol) -> None:
         super().__init__(
             {
                 "sockname": sock.local,

@@ -12,15 +12,14 @@ import dis
 import functools
 import heapq
 import operator
+from collections import deque
 from collections.abc import Callable
 from types import CodeType, FrameType
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from typing import Any, Final, Literal, Protocol, get_args
 
 from quorate.kernel import MILLISECOND, SECOND, Duration
 from quorate.sim.choices import Stream
-
-if TYPE_CHECKING:
-    from quorate.sim.scheduler import Scheduler, SimHandle
+from quorate.sim.handles import Happening, Picker, SimHandle
 
 LoopKind = Literal["asyncio", "uvloop"]
 LOOP_KINDS: Final = get_args(LoopKind)
@@ -66,6 +65,15 @@ def sleeps_to_cancel(frame: FrameType | None) -> bool:
     return frame is not None and "cancel" in frame.f_code.co_names and _cancels_next(frame.f_code, frame.f_lasti)
 
 
+class _Queues(Protocol):
+    now: int
+    ready: deque[Happening | SimHandle]
+    order: Picker | None
+    _heap: list[tuple[int, int, Happening | SimHandle]]
+
+    def push_shuffled(self, when: int, shuffle: int, handle: SimHandle) -> None: ...
+
+
 class Turns:
     """Begins the turns of a scheduler, and draws how long they take.
 
@@ -78,7 +86,7 @@ class Turns:
     """
 
     def __init__(
-        self, scheduler: "Scheduler", dice: Stream, lag: Duration, kind: LoopKind, on_stall: Callable[[int, int], None]
+        self, scheduler: _Queues, dice: Stream, lag: Duration, kind: LoopKind, on_stall: Callable[[int, int], None]
     ) -> None:
         self.lag = lag
         self.is_uvloop = kind == "uvloop"
@@ -118,7 +126,7 @@ class Turns:
 
     # -- timers -----------------------------------------------------------------------------------------------------
 
-    def add_timer(self, when: int, handle: "SimHandle", *, keeps_ties: bool) -> None:
+    def add_timer(self, when: int, handle: SimHandle, *, keeps_ties: bool) -> None:
         """Queue a timer for a true time. That takes time, so timers with different delays can fire in either order."""
         scheduler = self._scheduler
         if self._spacing:
@@ -134,7 +142,7 @@ class Turns:
                 scheduler.now += int(max(0, self._busy_until - scheduler.now) * (1 - self._draw()) ** 3)
         scheduler.push_shuffled(when, 0 if keeps_ties else self._shuffle, handle)
 
-    def _note_callback(self, name: str, when: int, handle: "SimHandle") -> None:
+    def _note_callback(self, name: str, when: int, handle: SimHandle) -> None:
         key = handle.gate.number, name
         before, was_due_at, _ = self._latest.get(key, (None, 0, False))
         is_tick = (
@@ -145,7 +153,7 @@ class Turns:
         )
         self._latest[key] = handle, when, is_tick
 
-    def add_deadline(self, when: int, handle: "SimHandle") -> None:
+    def add_deadline(self, when: int, handle: SimHandle) -> None:
         """Note a timer that cancels something, as a target for aimed turns."""
         if self.turn_count > _NEVER // 2:
             return

@@ -18,9 +18,10 @@ from quorate.sim.foreign import patched
 from quorate.sim.futures import settle
 from quorate.sim.graveyard import as_dead, maybe_free
 from quorate.sim.host import Host, Incarnation
+from quorate.sim.interfaces import HostProcess, Machine
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import finalize_generator
-from quorate.sim.names import is_local, server_host
+from quorate.sim.names import is_local
 from quorate.sim.observer import Observer
 from quorate.sim.order import ORDERS, Order, draw_order
 from quorate.sim.partitions import Partitions
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from quorate.sim.postgres import Postgres, Schema
 
 T = TypeVar("T")
+M = TypeVar("M", bound=Machine)
 
 BUGGIFY_LIVE_SHARE = 0.25
 BUGGIFY_FIRES_SHARE = 0.25
@@ -94,7 +96,7 @@ class World:
         maybe_free()
         self.choices = choices or Choices(seed)
         self.scheduler = Scheduler(livelock_limit=livelock_limit)
-        self.order = order
+        self.order: str = order
         if order not in {"real", "fifo"}:
             self.scheduler.order = draw_order(order, self.choices.stream("order"))
         if lag:
@@ -124,7 +126,7 @@ class World:
         self._ahead_ns = 0
         self.mount = mount.rstrip("/")
         self.is_patched = patch
-        self.ended: list[Incarnation] = []
+        self.ended: list[HostProcess] = []
         self.is_closed = False
         # Whether the coroutines of the ended processes were closed.
         self.is_buried = False
@@ -185,14 +187,14 @@ class World:
         self._names[name] = self._names[host.ip] = host
         return host
 
-    def find(self, name: Any, asker: Host) -> Host | None:
+    def find(self, name: Any, asker: M) -> Host | M | None:
         """Return the host with this name or address, as resolved on the asking host."""
         text = name.decode() if isinstance(name, bytes) else str(name or "")
         if is_local(text):
             return asker
         return self._names.get(text) or self._names.get(text.lower().removesuffix("."))
 
-    def buggify(self, host: Host, site: str) -> bool:
+    def buggify(self, host: Machine, site: str) -> bool:
         """Return whether a site fires: it is live in a quarter of the runs, then on a quarter of the visits."""
         if not self._is_buggy:
             return False
@@ -206,6 +208,13 @@ class World:
 
     # -- ready-made servers -----------------------------------------------------------------------------------------
 
+    def _server_host(self, name: str, port: int) -> Host:
+        """Return the host for a server. One on `localhost` has its own, to which all hosts forward that port."""
+        if not is_local(name):
+            return self.host(name)
+        host = self.forwarded[port] = self.host(f"localhost:{port}")
+        return host
+
     def quorate(self, nodes: int = 3, *, name: str = "quorate") -> Cluster:
         """Start a Quorate cluster on the hosts `quorate-1`, `quorate-2` and so on."""
         if not 1 <= nodes <= NODE_COUNT_MAX:
@@ -214,14 +223,14 @@ class World:
 
     def redis(self, name: str = "redis") -> Cluster:
         """Start a server for Redis clients: one Quorate node, as durable as Redis with `appendfsync always`."""
-        return Cluster(self, "redis", [server_host(self, name, 6379).name if is_local(name) else name])
+        return Cluster(self, "redis", [self._server_host(name, 6379).name if is_local(name) else name])
 
     def http(self, name: str, respond: Respond = lambda _: (200, b""), *, port: int = 80) -> Fake[Request]:
         """Start an HTTP server that records requests; `respond` returns the status and the body of each response.
 
         It answers `http://` and `https://` on its port. With the default port it also listens on 443.
         """
-        host, ports = server_host(self, name, port), [port, 443] if port == 80 else [port]
+        host, ports = self._server_host(name, port), [port, 443] if port == 80 else [port]
         if is_local(name):
             self.forwarded.update(dict.fromkeys(ports, host))
         self.trusted.append(host)
@@ -229,7 +238,7 @@ class World:
 
     def smtp(self, name: str, *, port: int = 25) -> Fake[Mail]:
         """Start a mail server that records messages."""
-        return Fake(server_host(self, name, port), port, talk_smtp)
+        return Fake(self._server_host(name, port), port, talk_smtp)
 
     def postgres(self, name: str = "postgres", *, schema: "Schema" = "", port: int = 5432) -> "Postgres":
         """Put a real PostgreSQL server behind a host. Every world begins with the database that `schema` creates.
@@ -243,7 +252,7 @@ class World:
         with outside():
             from quorate.sim.postgres import Postgres
 
-        return Postgres(server_host(self, name, port), port, schema)
+        return Postgres(self._server_host(name, port), port, schema)
 
     # -- running ----------------------------------------------------------------------------------------------------
 

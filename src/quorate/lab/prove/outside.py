@@ -12,7 +12,7 @@ import inspect
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -20,11 +20,11 @@ from quorate.client import RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Refused, TimedOut, Unreachable
+from quorate.lab.campaigns import Fleet
+from quorate.lab.prove.source import Scenario
 from quorate.services import Client
+from quorate.sim import Host, Incarnation, World
 from quorate.store import Command, named_keys, transaction_parts
-
-if TYPE_CHECKING:
-    from quorate.lab.prove.trial import Process, Trial
 
 # Values by cell. A cell is a key of the store, an attribute of a stand-in, or an item if the attribute is a dict.
 State: TypeAlias = dict[str, Any]
@@ -54,10 +54,44 @@ class Effect:
     cells: list[str] = field(default_factory=list)
 
 
+class _Run(Protocol):
+    """What requests need of their `Trial`."""
+
+    scenario: Scenario
+    world: World
+    fleet: Fleet
+    db: Client
+    outside: "Outside"
+    is_recording: bool
+    lease_s: float
+    obstacle: str
+
+    def spawn(self, work: Awaitable[None]) -> object: ...
+    def note(self, process: str, place: str, event: str) -> None: ...
+    def current_unit(self) -> str: ...
+    def may_exhaust(self) -> bool: ...
+    def on_effect(self, effect: Effect) -> None: ...
+
+
+class _Sender(Protocol):
+    """What requests need of their `Process`."""
+
+    host: Host
+    incarnation: Incarnation
+    tap: "Tap"
+
+    @property
+    def trial(self) -> _Run: ...
+    def place(self) -> str: ...
+    def progress(self) -> None: ...
+    def reach(self, *faults: str) -> str: ...
+    def crash(self) -> None: ...
+
+
 class Outside:
     """The stand-ins of one run, and the keys of the user in the store."""
 
-    def __init__(self, trial: "Trial", db: Client) -> None:
+    def __init__(self, trial: _Run, db: Client) -> None:
         self._trial, self._db = trial, db
         self.systems = {name: make() for name, make in trial.scenario.outside.items()}
         self.turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -69,8 +103,8 @@ class Outside:
         # Requests whose senders got the reply, and requests whose senders stopped waiting.
         self.answered_count = self.abandoned_count = 0
 
-    def _begin(self, process: "Process", action: str, *faults: str) -> tuple[Effect, str]:
-        self._trial.on_progress(process)
+    def _begin(self, process: _Sender, action: str, *faults: str) -> tuple[Effect, str]:
+        process.progress()
         locks = {name: epoch for (name, _), epoch in process.tap.epochs.items()}
         effect = Effect(process.host.name, process.place(), self._trial.current_unit(), action, locks)
         may_exhaust, key = self._trial.may_exhaust(), (effect.unit, effect.place)
@@ -113,7 +147,7 @@ class Outside:
         return state
 
     async def send(
-        self, process: "Process", action: str, apply: Callable[[], Awaitable[Any]], keys: list[bytes], *faults: str
+        self, process: _Sender, action: str, apply: Callable[[], Awaitable[Any]], keys: list[bytes], *faults: str
     ) -> Any:
         """Send a request to the store if it has keys, otherwise to the stand-in that `action` begins with."""
         if not process.incarnation.is_alive:
@@ -151,7 +185,7 @@ class Outside:
         self.answered_count += 1
         return _result((TimedOut if keys else TimeoutError)("the reply was lost") if fault == "drop" else outcome)
 
-    def call(self, process: "Process", action: str, apply: Callable[[], Any]) -> Any:
+    def call(self, process: _Sender, action: str, apply: Callable[[], Any]) -> Any:
         """Like `send`, for a blocking method. It takes effect at once, so a pause cannot delay it."""
         if not process.incarnation.is_alive:
             raise ConnectionRefusedError("the process has crashed")
@@ -197,7 +231,7 @@ def _plain(value: Any) -> Any:
 class StandIn:
     """What the user's code sees in place of an outside system."""
 
-    def __init__(self, process: "Process", name: str) -> None:
+    def __init__(self, process: _Sender, name: str) -> None:
         self._process, self._name = process, name
 
     def __call__(self, *args: Any, **options: Any) -> Any:
@@ -221,7 +255,7 @@ class StandIn:
 class Tap(RemoteExecutor):
     """The connection of a process. It notes its locks, and passes writes of the user's own keys to `Outside`."""
 
-    def __init__(self, process: "Process", env: Env) -> None:
+    def __init__(self, process: _Sender, env: Env) -> None:
         cluster = process.trial.fleet.cluster
         super().__init__(env, [cluster.address_of(place) for place in range(len(cluster.hosts))])
         self._process = process

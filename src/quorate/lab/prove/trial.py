@@ -163,6 +163,10 @@ class Process:
         stack = traceback.walk_stack(inspect.currentframe())
         return self.trial.source.place(next((n for frame, n in stack if frame.f_code.co_filename == file), self._line))
 
+    def progress(self) -> None:
+        """Report that the code enters a function or sends a request."""
+        self.trial.on_progress(self)
+
     def reach(self, *faults: str, line: int = 0) -> str:
         """Report a point with its possible faults. Return the scheduled one, or ""; a pause begins at once."""
         trial = self.trial
@@ -197,7 +201,7 @@ class Process:
     def inside(self, line: int, last_line: int) -> Iterator[None]:
         """Surround the body of a function. `last_line` is 0 unless it is asynchronous."""
         self.trial.entered_lines.add(line)
-        self.trial.on_progress(self)
+        self.progress()
         try:
             yield
         except AssertionError as error:

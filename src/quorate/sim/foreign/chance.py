@@ -11,15 +11,13 @@ import socket
 import types
 import uuid
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.choices import WorldRandom
 from quorate.sim.foreign.hosted import Make, Replacements, after_import, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.names import address_info, resolve
 from quorate.sim.running import current, running_incarnation
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 # The bound methods of the hidden generator behind the functions of `random`.
 _METHODS: Final = tuple(
@@ -33,7 +31,7 @@ _UUID_STATE: Final = {"_last_timestamp_v6": None, "_last_timestamp_v7": None, "_
 _real_seed: Final = random.Random.seed
 
 
-def generator_of(incarnation: "Incarnation") -> random.Random:
+def generator_of(incarnation: HostProcess) -> random.Random:
     """Return the random generator of a process."""
     found = incarnation.chance
     if found is None:
@@ -78,7 +76,7 @@ def _seed(self: random.Random, a: Any = None, version: int = 2) -> None:
 
 
 def _exec_module_of(real: Any) -> Callable[..., Any]:
-    def exec_module(incarnation: "Incarnation", loader: Any, module: types.ModuleType) -> None:
+    def exec_module(incarnation: HostProcess, loader: Any, module: types.ModuleType) -> None:
         """Run the body of a module that a host imports, with the same random values for every seed.
 
         A process imports a module only once, so the import must not use draws or serial numbers: they would be missing
@@ -112,12 +110,12 @@ def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:
     undo.append(restore)
 
 
-def _node(incarnation: "Incarnation") -> int:
+def _node(incarnation: HostProcess) -> int:
     # A locally administered address, as of a virtual machine.
     return 0x0200_0000_0000 | incarnation.host.number
 
 
-def _uuid1(incarnation: "Incarnation", node: int | None = None, clock_seq: int | None = None) -> uuid.UUID:
+def _uuid1(incarnation: HostProcess, node: int | None = None, clock_seq: int | None = None) -> uuid.UUID:
     moment = max(incarnation.loop.wall_ns() // 100 + _UUID_EPOCH_100NS, incarnation.last_uuid_time + 1)
     incarnation.last_uuid_time = moment
     sequence = generator_of(incarnation).getrandbits(14) if clock_seq is None else clock_seq
@@ -131,7 +129,7 @@ def _uuid1(incarnation: "Incarnation", node: int | None = None, clock_seq: int |
 def _ordered_uuid_of(real: Any) -> Callable[..., Any]:
     """Give each process its own last timestamp, which `uuid6` and `uuid7` of Python 3.14 keep in globals."""
 
-    def make(incarnation: "Incarnation", *args: Any, **keywords: Any) -> Any:
+    def make(incarnation: HostProcess, *args: Any, **keywords: Any) -> Any:
         space = vars(uuid)
         outer = {name: space[name] for name in _UUID_STATE}
         space.update(incarnation.uuid_state or _UUID_STATE)

@@ -3,20 +3,17 @@
 import datetime as dt
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.sim.foreign.hosted import Make, Replacements, on_host, replace_method
-from quorate.sim.loop import SimLoop
+from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.running import current, running_incarnation
 from quorate.sim.time import BILLION
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 _localtime = time.localtime
 
 
-def _sleep(incarnation: "Incarnation", seconds: float, /) -> None:
+def _sleep(incarnation: HostProcess, seconds: float, /) -> None:
     """Block the host, and only this host, as a blocking call does."""
     if seconds < 0:
         raise ValueError("sleep length must be non-negative")
@@ -29,7 +26,7 @@ def _of_now(place: int, *, is_broken_down: bool = False) -> Make:
     """Return the replacement of a function whose last argument defaults to the current time."""
 
     def make(real: Any) -> Callable[..., Any]:
-        def convert(incarnation: "Incarnation", *args: Any) -> Any:
+        def convert(incarnation: HostProcess, *args: Any) -> Any:
             if len(args) > place and args[place] is not None:
                 return real(*args)
             now = incarnation.loop.wall_ns() / BILLION
@@ -40,7 +37,7 @@ def _of_now(place: int, *, is_broken_down: bool = False) -> Make:
     return make
 
 
-def _clock(read: Callable[[SimLoop], float]) -> Make:
+def _clock(read: Callable[[HostLoop], float]) -> Make:
     """Return the replacement of a clock: like `on_host`, but faster, because programs read clocks often."""
 
     def make(real: Callable[[], float]) -> Callable[[], float]:
@@ -59,10 +56,10 @@ def _clock(read: Callable[[SimLoop], float]) -> Make:
 def replacements() -> Replacements:
     """Yield the functions of `time`."""
     yield time, "time", _clock(lambda loop: loop.wall_ns() / BILLION)
-    yield time, "time_ns", _clock(SimLoop.wall_ns)
+    yield time, "time_ns", _clock(lambda loop: loop.wall_ns())
     for name in ("monotonic", "perf_counter", "process_time", "thread_time"):
-        yield time, name, _clock(SimLoop.time)
-        yield time, f"{name}_ns", _clock(SimLoop.time_ns)
+        yield time, name, _clock(lambda loop: loop.time())
+        yield time, f"{name}_ns", _clock(lambda loop: loop.time_ns())
     yield time, "sleep", on_host(_sleep)
     for name in ("gmtime", "localtime", "ctime"):
         yield time, name, _of_now(0)
@@ -70,12 +67,12 @@ def replacements() -> Replacements:
     yield time, "strftime", _of_now(1, is_broken_down=True)
 
 
-def _now(incarnation: "Incarnation", cls: Any, tz: Any = None) -> Any:
+def _now(incarnation: HostProcess, cls: Any, tz: Any = None) -> Any:
     moment = incarnation.loop.wall_ns()
     return cls.fromtimestamp(moment // BILLION, tz).replace(microsecond=moment % BILLION // 1_000)
 
 
-def _utcnow(incarnation: "Incarnation", cls: Any) -> Any:
+def _utcnow(incarnation: HostProcess, cls: Any) -> Any:
     return _now(incarnation, cls, dt.UTC).replace(tzinfo=None)
 
 

@@ -15,15 +15,13 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import thread as pools
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.foreign.hosted import Replacements, after_import, on_host, replace_method
+from quorate.sim.handles import DEAD, Gate
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.running import running_incarnation
-from quorate.sim.scheduler import DEAD, Gate
 from quorate.sim.thread_loop import ThreadLoop
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 # The default size of executors depends on it.
 CPU_COUNT: Final = 4
@@ -38,7 +36,7 @@ _holders: Final[weakref.WeakKeyDictionary[Any, Gate]] = weakref.WeakKeyDictionar
 _readers: Final[weakref.WeakKeyDictionary[Any, Gate]] = weakref.WeakKeyDictionary()
 
 
-def _wait_for(incarnation: "Incarnation", lock: Any, timeout_s: float | None) -> bool:
+def _wait_for(incarnation: HostProcess, lock: Any, timeout_s: float | None) -> bool:
     """Block until a lock is free. A global lock that a crashed process held is free, as in a new process."""
 
     def is_free() -> bool:
@@ -68,7 +66,7 @@ def _acquire_of(real: Any) -> Callable[..., Any]:
 
 
 def _restore_of(real: Any) -> Callable[..., Any]:
-    def restore(incarnation: "Incarnation", lock: Any, state: Any) -> None:
+    def restore(incarnation: HostProcess, lock: Any, state: Any) -> None:
         _wait_for(incarnation, lock, None)
         real(lock, state)
         _holders[lock] = incarnation.threads.gate
@@ -76,14 +74,14 @@ def _restore_of(real: Any) -> Callable[..., Any]:
     return on_host(restore)(real)
 
 
-def _get(incarnation: "Incarnation", items: Any, block: bool = True, timeout: float | None = None) -> Any:  # noqa: FBT001, FBT002
+def _get(incarnation: HostProcess, items: Any, block: bool = True, timeout: float | None = None) -> Any:  # noqa: FBT001, FBT002
     _readers[items] = incarnation.threads.gate
     incarnation.threads.block(items.qsize, timeout if block else 0)
     return items.get_nowait()
 
 
 def _put_of(real: Any) -> Callable[..., Any]:
-    def put(incarnation: "Incarnation", items: Any, item: Any) -> None:
+    def put(incarnation: HostProcess, items: Any, item: Any) -> None:
         """Explain why a global aiosqlite connection hangs. It is not an error, because a new reader may start."""
         reader = _readers.get(items)
         if reader is not None and reader.state == DEAD and incarnation.is_alive:
@@ -94,13 +92,13 @@ def _put_of(real: Any) -> Callable[..., Any]:
     return on_host(put)(real)
 
 
-def _start(incarnation: "Incarnation", thread: threading.Thread) -> None:
+def _start(incarnation: HostProcess, thread: threading.Thread) -> None:
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
     incarnation.threads.start(thread)
 
 
-def _join(incarnation: "Incarnation", thread: threading.Thread, timeout: float | None = None) -> None:
+def _join(incarnation: HostProcess, thread: threading.Thread, timeout: float | None = None) -> None:
     if thread.ident is None or thread is threading.current_thread():
         raise RuntimeError("cannot join the current thread, or one that is not started")
     incarnation.threads.block(lambda: id(thread) not in incarnation.threads.running, timeout)
@@ -113,7 +111,7 @@ def _main_thread_of(real: Any) -> Callable[..., Any]:
 def _in_own_pool(real: Any) -> Callable[..., Any]:
     """Use a copy of an executor for each process: a global one would count the threads of dead processes as idle."""
 
-    def call(incarnation: "Incarnation", pool: Any, /, *args: Any, **keywords: Any) -> Any:
+    def call(incarnation: HostProcess, pool: Any, /, *args: Any, **keywords: Any) -> Any:
         own = incarnation.threads.pools.get(pool)
         if own is None:
             own = incarnation.threads.pools[pool] = pools.ThreadPoolExecutor(
@@ -130,16 +128,16 @@ def _in_own_pool(real: Any) -> Callable[..., Any]:
     return on_host(call)(real)
 
 
-def _become_simulated(incarnation: "Incarnation", loop: Any, selector: object = None) -> None:
+def _become_simulated(incarnation: HostProcess, loop: Any, selector: object = None) -> None:
     loop.__class__ = ThreadLoop
     loop.__init__(incarnation)
 
 
-def _new_uvloop(incarnation: "Incarnation") -> ThreadLoop:
+def _new_uvloop(incarnation: HostProcess) -> ThreadLoop:
     return ThreadLoop(incarnation, is_uvloop=True)  # type: ignore[abstract]  # its parts provide the other methods
 
 
-def _run_uvloop(incarnation: "Incarnation", main: Any, **_: Any) -> Any:
+def _run_uvloop(incarnation: HostProcess, main: Any, **_: Any) -> Any:
     with asyncio.Runner(loop_factory=partial(_new_uvloop, incarnation)) as runner:
         return runner.run(main)
 

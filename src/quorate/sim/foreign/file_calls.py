@@ -9,17 +9,15 @@ import shutil
 import tempfile
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import OpenDirectory, Place
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.pipes import PipeEnd
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import DESCRIPTOR_MIN, os_error
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 _FLAGS = {"r": os.O_RDONLY, "w": os.O_WRONLY | os.O_CREAT | os.O_TRUNC, "a": os.O_WRONLY | os.O_CREAT | os.O_APPEND,
           "x": os.O_WRONLY | os.O_CREAT | os.O_EXCL}  # fmt: skip
@@ -39,7 +37,7 @@ class _RandomDevice(io.RawIOBase):
 
 def _open_of(real: Any) -> Callable[..., Any]:
     def open_(
-        incarnation: "Incarnation",
+        incarnation: HostProcess,
         file: Any,
         mode: str = "r",
         buffering: int = -1,
@@ -94,7 +92,7 @@ def _flags_of(mode: str) -> int:
     return _FLAGS[kinds[0]] & ~os.O_WRONLY | os.O_RDWR if "+" in mode else _FLAGS[kinds[0]]
 
 
-def _refuse_shared(incarnation: "Incarnation", file: Any, mode: str) -> None:
+def _refuse_shared(incarnation: HostProcess, file: Any, mode: str) -> None:
     if incarnation.host.number == 0 or isinstance(file, int) or not set(mode) & set("wax+"):
         return
     # pytest writes bytecode with `open` when a host imports a module.

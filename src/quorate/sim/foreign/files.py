@@ -9,16 +9,14 @@ import io
 import os
 import stat
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.kernel.errors import DiskFull, StorageError
 from quorate.sim.disk import Inode
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.running import running_incarnation
 from quorate.sim.sockets import os_error
 from quorate.sim.time import BILLION
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 
 def translated(act: Callable[[], Any]) -> Any:
@@ -34,7 +32,7 @@ def translated(act: Callable[[], Any]) -> Any:
 class RawFile(io.RawIOBase):
     """One open file of one process, unbuffered."""
 
-    def __init__(self, incarnation: "Incarnation", path: str, inode: Inode, flags: int) -> None:
+    def __init__(self, incarnation: HostProcess, path: str, inode: Inode, flags: int) -> None:
         super().__init__()
         self.name: Any = path
         self._incarnation = incarnation
@@ -141,7 +139,7 @@ class RawFile(io.RawIOBase):
 class OpenDirectory:
     """A directory that was opened to sync it."""
 
-    def __init__(self, incarnation: "Incarnation", path: str) -> None:
+    def __init__(self, incarnation: HostProcess, path: str) -> None:
         self.name = path
         self._incarnation = incarnation
         self.descriptor = incarnation.add_descriptor(self)
@@ -160,7 +158,7 @@ class OpenDirectory:
 class Place:
     """A path below the mount of the running host. It maps directories to the flat names of the disk."""
 
-    def __init__(self, incarnation: "Incarnation", name: str, path: str) -> None:
+    def __init__(self, incarnation: HostProcess, name: str, path: str) -> None:
         self.incarnation = incarnation
         self.host = incarnation.host
         # The name on the disk; empty for the mount itself.

@@ -3,22 +3,20 @@
 import fcntl
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, after_import, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.pipes import PipeEnd, make_pipe
 from quorate.sim.running import refusal
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 
 def _of_pipe(act: Callable[..., Any]) -> Make:
     """Return the replacement of a call whose first argument is a descriptor, or an object that has one."""
 
     def make(real: Any) -> Callable[..., Any]:
-        def call(incarnation: "Incarnation", fd: Any, *args: Any, **keywords: Any) -> Any:
+        def call(incarnation: HostProcess, fd: Any, *args: Any, **keywords: Any) -> Any:
             end = incarnation.descriptors.get(fd if isinstance(fd, int) else fd.fileno())
             return act(end, *args) if isinstance(end, PipeEnd) else real(fd, *args, **keywords)
 

@@ -1,19 +1,17 @@
 """`select`, `poll` and `epoll` for simulated sockets."""
 
 import select
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.sim.foreign.hosted import Replacements, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.program_sockets import descriptor_of, socket_of
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 
 class Poll:
     """A level-triggered `select.poll` or `select.epoll`; they differ in the unit of the timeout."""
 
-    def __init__(self, incarnation: "Incarnation", unit_s: float) -> None:
+    def __init__(self, incarnation: HostProcess, unit_s: float) -> None:
         self._incarnation = incarnation
         self._unit_s = unit_s
         self._watched: dict[int, tuple[Any, int]] = {}
@@ -45,7 +43,7 @@ class Poll:
         ]
 
 
-def _select(incarnation: "Incarnation", readers: Any, writers: Any, _: Any, timeout: float | None = None) -> Any:
+def _select(incarnation: HostProcess, readers: Any, writers: Any, _: Any, timeout: float | None = None) -> Any:
     reads = [(one, socket_of(incarnation, one).is_readable) for one in readers]
     writes = [(one, socket_of(incarnation, one).is_writable) for one in writers]
     incarnation.threads.block(lambda: any(is_ready() for _, is_ready in reads + writes), timeout)

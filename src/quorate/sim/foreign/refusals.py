@@ -8,19 +8,17 @@ import os
 import signal
 import socket
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.datagram_sockets import DatagramSocket
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.program_sockets import ProgramSocket
 from quorate.sim.refused import PROCESSES
 from quorate.sim.running import refusal, running_incarnation
 from quorate.sim.sockets import os_error
 from quorate.sim.threads import never
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 THREADS: Final = "threads of the module _thread are not simulated: use threading.Thread"
 SOCKET_PAIRS: Final = "socket pairs are not simulated: use an asyncio.Queue, or a connection to localhost"
@@ -44,7 +42,7 @@ def _refuse(reason: str) -> Make:
     return on_host(refuse)
 
 
-def _signal(incarnation: "Incarnation", signalnum: int, handler: Any) -> Any:
+def _signal(incarnation: HostProcess, signalnum: int, handler: Any) -> Any:
     """Store the handler that `Host.stop` calls."""
     handlers = incarnation.signal_handlers
     before = handlers.get(signalnum, signal.SIG_DFL)
@@ -52,7 +50,7 @@ def _signal(incarnation: "Incarnation", signalnum: int, handler: Any) -> Any:
     return before
 
 
-def _kill(incarnation: "Incarnation", pid: int, number: int) -> None:
+def _kill(incarnation: HostProcess, pid: int, number: int) -> None:
     """Send a signal to the only process of the host."""
     if pid != os.getpid():
         raise os_error(errno.ESRCH)

@@ -13,16 +13,14 @@ import tempfile
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import Place, translated
 from quorate.sim.foreign.hosted import Replacements, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.running import outside, refusal, running_incarnation
 from quorate.sim.threads import never
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 BUSY_PAUSE_S: Final = 0.01
 STALE: Final = (
@@ -45,7 +43,7 @@ class _Cursor(sqlite3.Cursor):
 
 
 class _Connection(sqlite3.Connection):
-    incarnation: "Incarnation"
+    incarnation: HostProcess
     cursors: weakref.WeakSet[sqlite3.Cursor]
     timeout_s: float
     synced_change_count = 0
@@ -114,7 +112,7 @@ _OPTIONS = ("detect_types", "isolation_level", "check_same_thread", "factory", "
 
 
 def _connect_of(real: Any) -> Callable[..., Any]:
-    def connect(incarnation: "Incarnation", database: Any, timeout: float = 5.0, *args: Any, **options: Any) -> Any:
+    def connect(incarnation: HostProcess, database: Any, timeout: float = 5.0, *args: Any, **options: Any) -> Any:
         name, place = os.fsdecode(database), Place.of(database)
         is_private = not name or any(word in name for word in (":memory:", "mode=memory", "mode=ro"))
         # Python 3.13 deprecates positional arguments here, and 3.15 refuses them.

@@ -2,16 +2,14 @@
 
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.sim.failures import Unsimulated
 from quorate.sim.fake_tls import READ_BYTES_MAX, anonymous_context
 from quorate.sim.foreign.hosted import Replacements, on_host
+from quorate.sim.interfaces import HostProcess
 from quorate.sim.program_sockets import ProgramSocket, own_socket
 from quorate.sim.running import refusal
-
-if TYPE_CHECKING:
-    from quorate.sim.host import Incarnation
 
 UNCONNECTED: Final = (
     "TLS on blocking sockets is simulated only for connected ones: call wrap_socket after connect or accept"
@@ -85,7 +83,7 @@ class TLSSocket(ProgramSocket):
 
 
 def _wrap_socket(
-    _: "Incarnation",
+    _: HostProcess,
     context: ssl.SSLContext,
     sock: Any,
     server_side: bool = False,  # noqa: FBT001, FBT002  the signature of `ssl`
@@ -109,7 +107,7 @@ def _wrap_socket(
 
 def _wrap_bio_of(real: Any) -> Callable[..., Any]:
     def wrap_bio(
-        incarnation: "Incarnation",
+        incarnation: HostProcess,
         context: ssl.SSLContext,
         incoming: ssl.MemoryBIO,
         outgoing: ssl.MemoryBIO,

@@ -1,0 +1,49 @@
+"""The events that an observer records."""
+
+from collections import deque
+from collections.abc import Hashable
+from typing import TYPE_CHECKING, Any, Protocol
+
+import msgspec
+
+from quorate.kernel.deprecation import old_code
+
+if TYPE_CHECKING:
+    from quorate.kernel import spacetime
+
+
+class _WithOldArguments(msgspec.StructMeta):
+    def __call__(self, *args: Any, **keywords: Any) -> Any:
+        if "text" in keywords or (len(args) > 3 and args[3] not in ("event", "fault", "lost", "log", "note")):
+            return old_code("sim").sight(*args, **keywords)
+        return super().__call__(*args, **keywords)
+
+
+class Sight(msgspec.Struct, frozen=True, gc=False, metaclass=_WithOldArguments):
+    """One recorded event: a packet that arrived or was held, or an event on a host."""
+
+    # True time in nanoseconds at which it arrived or happened.
+    at: int
+    host: str
+    # A description, or the payload of a packet.
+    content: str | bytes
+    kind: "spacetime.Kind" = "event"
+    # The sender and the time of sending; None for an event on a host.
+    source: str | None = None
+    sent_at: int | None = None
+    # Identifies one direction of a connection; None for a datagram.
+    stream: Hashable = None
+
+
+class Recording(Protocol):
+    """The latest events of a run, and the number of all its events."""
+
+    sights: deque[Sight]
+    count: int
+
+
+class Named(Protocol):
+    """A host, as far as records and links know it."""
+
+    name: str
+    number: int
