@@ -68,6 +68,8 @@ class UserTable:
         """Wait briefly for the changes that were acknowledged before. Raise Overloaded while the node rejoins."""
         if not self._node.context.has_caught_up():  # a client would take a refused login for a wrong password
             raise Overloaded("this node is getting its data back, and does not know the users yet; use another node")
+        if self._data is None and self._node.links.origin().cluster_id is None:  # it may have lost its disk
+            raise Overloaded("this node belongs to no cluster yet, and does not know the users; use another node")
         if self._node.first.group.leader is not None:
             with suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(_CATCH_UP_S):
