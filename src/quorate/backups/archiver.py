@@ -67,6 +67,14 @@ class Archiver:
         self._begun: dict[str, Segment] = {}
         # The archived rows that the nodes were not told about, besides the entries that tell them.
         self._untold_count = 0
+        self._is_hurried = asyncio.Event()
+        self._on_archived: Callable[[], None] | None = None
+
+    def hurry(self, on_archived: Callable[[], None]) -> None:
+        """Make `follow` archive the log at once, and call back if that succeeds. It replaces a waiting callback."""
+        self._on_archived = on_archived
+        if self._newest is not None:
+            self._is_hurried.set()
 
     @contextmanager
     def testing(self) -> Iterator[None]:
@@ -220,6 +228,8 @@ class Archiver:
     async def _archive(self, interval_s: float) -> None:
         source, heads, published_us = self._log_source, self._ends(), 0
         while True:
+            on_archived, self._on_archived = self._on_archived, None
+            self._is_hurried.clear()
             try:
                 self._repository.claim(cluster := await source.describe())
                 if await self._poll(cluster, heads):
@@ -227,6 +237,8 @@ class Archiver:
                     if self._untold_count > 0 or abs(cluster.time_us - published_us) > _REPORT_INTERVAL_US:
                         self._untold_count = -1
                         await self._publish(source, "backup_log", published_us := cluster.time_us)
+                    if on_archived is not None:
+                        on_archived()
                 else:
                     self.is_following.clear()
                 self._on_outcome("log", "")
@@ -235,7 +247,10 @@ class Archiver:
             except (OperationError, OSError) as cause:
                 self._report(f"warning: the log is not being archived: {cause}")
                 self._on_outcome("log", str(cause))
-            await asyncio.sleep(interval_s)
+                await asyncio.sleep(min(1, interval_s))  # also in a hurry
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval_s):
+                    await self._is_hurried.wait()
 
     async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
         """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""

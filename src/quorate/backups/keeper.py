@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any, Final
@@ -39,11 +40,15 @@ class _Keeper:
         self._tokens = itertools.count()
         self._waiting: dict[int, asyncio.Future[list[Any]]] = {}
         self._archived_at = time.monotonic()
+        self._archiver: Archiver | None = None
 
     async def listen(self, reader: asyncio.StreamReader) -> None:
         """Pass on the replies of the node until it is gone."""
         while message := await next_message(reader):
-            if not (answer := self._waiting.pop(message[0])).done():
+            if message[0] == "hurry":  # the node repeats it until it is done
+                if self._archiver is not None:
+                    self._archiver.hurry(partial(send_message, self._writer, "archived", message[1]))
+            elif not (answer := self._waiting.pop(message[0])).done():
                 answer.set_result(message[1:])
 
     async def ask(self, node: int, args: list[bytes], timeout_s: float) -> Any:
@@ -69,7 +74,7 @@ class _Keeper:
             repository = Repository(open_objects(settings.repository), KeyRing(settings.key))
             repository.objects.create(f"nodes/{self.env.node}", b"")
             archiver = Archiver(self, repository, self._say, settings.seconds("keep"), on_outcome=self._note)
-            every_s = settings.seconds("every")
+            self._archiver, every_s = archiver, settings.seconds("every")
             jobs = (
                 archiver.follow(lambda last_s: last_s + every_s, settings.seconds("log_every")),
                 self._test_regularly(archiver, repository),
@@ -143,4 +148,6 @@ async def _main() -> None:
 
 
 if __name__ == "__main__":
+    # systemd signals all processes of a node at once, and the node still needs this one for the end of the log.
+    signal.signal(signal.SIGTERM, lambda _number, _frame: None)
     asyncio.run(_main())

@@ -44,10 +44,9 @@ async def next_message(reader: asyncio.StreamReader) -> list[Any]:
     return []
 
 
-async def take_backups(node: Node) -> None:
+async def take_backups(node: Node, duty: BackupDuty) -> None:
     """Take the backups of the cluster whenever that is the duty of this node."""
     if not node.config.audit:
-        duty = BackupDuty(node.members, lambda: node.config.backups)
         await _clear(_test_directory(node, node.config.backups))  # after a crash
         with closing(_Standby(node, duty)):
             await duty.run(partial(_run_child, node, duty))
@@ -108,6 +107,11 @@ async def _clear(scratch: Path) -> None:
 async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
     scratch, (own, other) = _test_directory(node, settings), socket.socketpair()
     reader, writer = await asyncio.open_connection(sock=own)
+
+    def hurry() -> None:
+        if (tokens := duty.awaited()) and not writer.transport.get_write_buffer_size():
+            send_message(writer, "hurry", tokens)
+
     with closing(writer):
         with other:
             child = await asyncio.create_subprocess_exec(
@@ -116,10 +120,12 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
                 env=os.environ | settings.environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
                 start_new_session=True,
             )
+        node.on_look.append(hurry)
         try:
             send_message(writer, node.config.node, settings, str(scratch), node.config.storage.free_bytes_min)
             await _serve(node, duty, reader, writer)
         finally:
+            node.on_look.remove(hurry)
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(child.pid, signal.SIGKILL)  # with its restore test
             with suppress(TimeoutError):  # it may hang in a network file system
@@ -146,6 +152,8 @@ async def _serve(node: Node, duty: BackupDuty, reader: asyncio.StreamReader, wri
                 log.log(logging.WARNING if "warning: " in line else logging.INFO, "%s", line.removeprefix("warning: "))
             case ["note", work, cause]:
                 await duty.note(work, cause)
+            case ["archived", tokens]:
+                await duty.confirm(tokens)
             case ["end", ""]:
                 return
             case _:

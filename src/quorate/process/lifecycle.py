@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import ConfigError, Refused
 from quorate.process.backup_process import take_backups
 from quorate.runtime import Certificates, report_ready
-from quorate.server import Config, Server, changed_keys, with_reloadable
+from quorate.server import BackupDuty, Config, Server, changed_keys, with_reloadable
 from quorate.store import OK, Answer, Reply
 
 log = logging.getLogger("quorate.process")
@@ -55,13 +55,18 @@ class Lifecycle:
         node.failed.add_done_callback(lambda _failed: self._stop())
         report_ready()
         following = node.env.background.keep(self._follow_certificates, "follow the certificates")
-        backups = node.env.background.keep(lambda: take_backups(node), "take backups")
+        duty = BackupDuty(node.members, lambda: node.config.backups)
+        backups = node.env.background.keep(lambda: take_backups(node, duty), "take backups")
         await self._is_stopping.wait()
         following.cancel()
-        backups.cancel()
-        await asyncio.wait([backups])
         if not node.failed.done():
             await node.handover.drain_quietly()
+        if node.config.backups.repository and not node.failed.done():
+            await self._server.close_ports()  # so that this node acknowledges nothing after the archived end
+            await duty.leave()
+            await node.handover.drain_quietly()
+        backups.cancel()
+        await asyncio.wait([backups])
         await self._server.stop()
 
     def _stop(self, *, wants_restart: bool = False) -> None:

@@ -308,13 +308,13 @@ def _start_node(path: Path) -> subprocess.Popen[bytes]:
 
 
 def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
-    """Stop the nodes. Kill those that do not exit within 10 s."""
+    """Stop the nodes. Kill those that do not exit within 25 s."""
     for process in processes:
         if process.poll() is None:
             process.terminate()
     for process in processes:
         try:
-            process.wait(10)
+            process.wait(25)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

@@ -3,6 +3,9 @@
 A key of the system database names that node, the keeper. Any voter takes the key if it is free. The keeper frees it
 when it cannot do the work, and the leader frees it when the keeper is unreachable. So an election interrupts no backup,
 and an idle cluster renews nothing. Two nodes may briefly both act as the keeper, which a repository tolerates.
+
+Any node that stops may end the quorum, without which the log cannot be read. So it first adds a token to a set, and
+waits until the keeper has archived the log and removed the token.
 """
 
 import asyncio
@@ -10,11 +13,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 
 from quorate.kernel import NodeId
 from quorate.kernel.errors import QuorateError
 from quorate.server.config import Backups
+from quorate.server.majorities import has_majority
 from quorate.server.members import Members
 from quorate.server.raft_recovery import BACKUP_TIMES
 from quorate.store import NodeInfo
@@ -22,10 +26,13 @@ from quorate.store import NodeInfo
 log = logging.getLogger("quorate.backups")
 
 _KEEPER: Final = b"backup:keeper"
+_AWAITED: Final = b"backup:awaited"
 _PROBLEMS: Final = b"backup:problems"
 _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
+_LEAVING_LOOK_S: Final = 0.1
+_LEAVING_S_MAX: Final = 8.0
 _REST_S: Final = 30.0
 _DATE_MS_MAX: Final = 1 << 47
 
@@ -43,6 +50,7 @@ class BackupDuty:
         self._context = members.first.context
         self._own = self._context.env.node
         self._away_count = 0
+        self._has_left = False
 
     @property
     def keeper(self) -> int:
@@ -87,9 +95,49 @@ class BackupDuty:
             await asyncio.gather(task, return_exceptions=True)
         return ""
 
+    def awaited(self) -> list[bytes]:
+        """Return the tokens of the nodes that wait for the archive."""
+        tokens: Any = self._members.query([b"HKEYS", _AWAITED])
+        return list(tokens)
+
+    async def confirm(self, tokens: list[bytes]) -> None:
+        """Tell those nodes that the archive has what was committed before their tokens."""
+        with suppress(QuorateError):
+            await self._members.run([b"HDEL", _AWAITED, *tokens])
+
+    async def leave(self) -> None:
+        """Wait until the log is archived, and give up the duty. `run` must continue meanwhile."""
+        if not self._is_involved():
+            return
+        task = self._context.env.background.spawn(self._await_archive(), "archive the end of the log")
+        for _ in range(round(_LEAVING_S_MAX / _LEAVING_LOOK_S)):
+            voters = self._members.first.configuration.voters
+            if task.done() or not has_majority(voters, [self._own, *filter(self._context.links.is_up, voters)]):
+                break
+            await asyncio.wait([task], timeout=_LEAVING_LOOK_S)
+        else:
+            log.warning("the end of the log is not archived after %g s; this node stops anyway", _LEAVING_S_MAX)
+        task.cancel()
+
+    async def _await_archive(self) -> None:
+        token, is_added = b"%x" % self._context.env.rng.getrandbits(62), False
+        # The tokens of other nodes count too, because they need this one for the quorum.
+        while not is_added or self.awaited():
+            with suppress(QuorateError):
+                if not is_added:
+                    await self._members.run([b"HSET", _AWAITED, token, b""])
+                    is_added = True
+            await asyncio.sleep(_LEAVING_LOOK_S)
+        self._has_left = True
+        with suppress(QuorateError):
+            await self._free(self._own)
+
+    def _is_involved(self) -> bool:
+        is_voter = self._own in self._members.first.configuration.voters
+        return bool(self._settings().repository) and is_voter and not self._context.config.audit
+
     def _is_able(self) -> bool:
-        first = self._members.first
-        return bool(self._settings().repository) and self._own in first.configuration.voters and not first.is_witness
+        return self._is_involved() and not self._members.first.is_witness and not self._has_left
 
     def _is_due(self, settings: Backups) -> bool:
         return self._is_able() and settings == self._settings() and self.keeper == self._own

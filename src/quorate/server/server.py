@@ -64,6 +64,7 @@ class Server:
         self._http: HttpServer | None = None
         self._dns: DNSServer | None = None
         self._etcd: EtcdServer | None = None
+        self._are_ports_closed = False
         self._following: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -182,8 +183,11 @@ class Server:
             found |= self._etcd.numbers()
         return found
 
-    async def stop(self) -> None:
-        """Close the ports, answer pending requests, and close the node."""
+    async def close_ports(self) -> None:
+        """Stop serving clients. The node continues to work with its peers."""
+        if self._are_ports_closed:
+            return
+        self._are_ports_closed = True
         if self._following is not None:
             self._following.cancel()
         if self._etcd is not None:
@@ -195,6 +199,10 @@ class Server:
         self.drills.stop()
         if self._resp is not None:
             await self._resp.stop()
+
+    async def stop(self) -> None:
+        """Close the ports, answer pending requests, and close the node."""
+        await self.close_ports()
         if self.users.trail is not None:
             await self.users.trail.close()
         try:
