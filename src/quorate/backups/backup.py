@@ -10,21 +10,28 @@ from rich.console import Console
 from quorate.backups.founding import Contents, check_configs, found_cluster, is_witness
 from quorate.backups.node_files import WITHOUT_STORE, save_node
 from quorate.backups.repository import Pair
-from quorate.backups.stopped import SavedNodes
+from quorate.backups.scratch import DiskMap
+from quorate.backups.stopped import SavedNodes, open_saved
 from quorate.kernel.errors import UsageError
 from quorate.process.config_file import load_config
 from quorate.process.migration import FirstSettings, in_raft_group, range_keyspaces, write_settings
+from quorate.runtime.encryption import KeyRing
 from quorate.server import Config, join_shares, load_merges
 
 
-def save_snapshot(directory: Path, file: Path, console: Console) -> None:
-    """Save all data of a stopped or killed node to a file; see `save_node`."""
-    for line in save_node(directory, file):
+def save_snapshot(directory: Path, file: Path, console: Console, *, key: str | Path | None = None) -> None:
+    """Save all data of a stopped or killed node to a file, which a key file encrypts; see `save_node`."""
+    for line in save_node(directory, file, KeyRing(key)):
         console.print(f"{file}: {line}", soft_wrap=True, markup=False)
 
 
 def restore_snapshot(
-    files: Sequence[Path], configs: Sequence[Path], console: Console, *, is_partial: bool = False
+    files: Sequence[Path],
+    configs: Sequence[Path],
+    console: Console,
+    *,
+    is_partial: bool = False,
+    key: str | Path | None = None,
 ) -> None:
     """Create the data directories of a new cluster from the files of nodes of an old one.
 
@@ -34,7 +41,11 @@ def restore_snapshot(
         ConfigError: The configurations do not describe one cluster.
         Refused: A keyspace cannot be restored as declared, or some of its keys are in no file.
     """
-    saved = SavedNodes(files, is_partial=is_partial)
+    with open_saved(files, key, is_partial=is_partial) as saved:
+        _restore(saved, configs, console)
+
+
+def _restore(saved: SavedNodes, configs: Sequence[Path], console: Console) -> None:
     is_old = any(one.groups[0].is_of_first_release for one in saved.files)
     loaded = [load_config(path, is_of_first_release=True) if is_old else load_config(path) for path in configs]
     kept = range_keyspaces(loaded[0]) if is_old else ()
@@ -67,8 +78,8 @@ def restore_snapshot(
 
 def _contents(saved: SavedNodes, config: Config) -> Contents:
     merges, leaderless, ranges = load_merges(config.merges), {}, dict[str, Iterator[Pair]]()
-    for name, shares in saved.shares.items():
-        leaderless[name] = join_shares(name, config.keyspaces.get(name), shares, merges)
+    for name in saved.shares:
+        leaderless[name] = join_shares(name, config.keyspaces.get(name), saved.share_pieces(name), merges, DiskMap())
         saved.check_shares(name)
     declared = [name for name, one in config.keyspaces.items() if one.kind == "ranges"]
     for name in sorted({*declared, *saved.groups[0].range_keyspaces}):

@@ -8,7 +8,8 @@ from typing import Any, Final
 from rich.console import Console
 
 from quorate.api.asynchronous import connect
-from quorate.backups.stopped import SavedNodes
+from quorate.backups.scratch import DiskMap
+from quorate.backups.stopped import open_saved
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.server import join_known
 
@@ -21,7 +22,13 @@ TIMEOUT_S: Final = 10.0
 
 
 def join_snapshots(
-    files: Sequence[Path], at: str, names: Sequence[str], console: Console, *, access: Mapping[str, Any]
+    files: Sequence[Path],
+    at: str,
+    names: Sequence[str],
+    console: Console,
+    *,
+    access: Mapping[str, Any],
+    key: str | Path | None = None,
 ) -> bool:
     """Merge leaderless keyspaces from snapshots into a running cluster; return whether every member took its part.
 
@@ -31,17 +38,19 @@ def join_snapshots(
         names: The keyspaces to merge; empty for all in the files.
         console: Receives the report.
         access: Login arguments for `connect`.
+        key: The key file of encrypted snapshots.
 
     Raises:
         Corrupt: A file is damaged; nothing was merged.
         UsageError: The files do not belong together, or do not contain such a keyspace.
         Refused: The files do not say which conflict rule a keyspace uses.
     """
-    shares = SavedNodes(files).shares
-    missing = sorted({*names} - {*shares})
-    if missing or not shares:
-        raise UsageError(f"the files contain no leaderless keyspace {' '.join(missing)}".rstrip())
-    joined = {name: join_known(shares[name]) for name in sorted(names or shares)}
+    with open_saved(files, key) as saved:
+        shares = saved.shares
+        missing = sorted({*names} - {*shares})
+        if missing or not shares:
+            raise UsageError(f"the files contain no leaderless keyspace {' '.join(missing)}".rstrip())
+        joined = {one: join_known(shares[one], saved.share_pieces(one), DiskMap()) for one in sorted(names or shares)}
     rules = {name: shares[name][0].rule for name in joined}
     return asyncio.run(_join_all(joined, rules, at, console, access))
 
@@ -59,7 +68,7 @@ def member_addresses(members: Sequence[Mapping[bytes, Any]]) -> dict[int, str]:
 
 
 async def _join_all(
-    joined: Mapping[str, dict[bytes, bytes]],
+    joined: Mapping[str, Mapping[bytes, bytes]],
     rules: Mapping[str, str],
     at: str,
     console: Console,

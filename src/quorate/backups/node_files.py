@@ -12,7 +12,7 @@ saved no leaderless keyspaces. Such a file has only the stream of group 1.
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from io import BytesIO
@@ -30,7 +30,7 @@ from quorate.process.maintenance import groups_of, owned
 from quorate.process.migration import convert_state, is_unconverted, read_settings
 from quorate.protocols.ordering import Entry
 from quorate.runtime import read_formats, real_env, worker
-from quorate.runtime.encryption import created
+from quorate.runtime.encryption import KeyRing, created, encrypted
 from quorate.server import (
     SYSTEM_DB,
     Logged,
@@ -101,7 +101,7 @@ class Section(NamedTuple):
     meta: bytes | None
     # Reads it from the file again.
     chunks: Callable[[], Iterator[bytes]]
-    # The pairs that stay in memory: all of a share, and of a group its keys about ranges.
+    # The pairs that stay in memory: the keys of a group about ranges.
     kept: list[Pair]
 
     def pairs(self) -> Iterator[Pair]:
@@ -145,6 +145,7 @@ class SnapshotFile(NamedTuple):
     # None if the file was written by a version that saved no leaderless keyspaces.
     header: Header | None
     groups: list[SavedGroup]
+    # The cells of a share are only in its section.
     shares: list[tuple[Share, Section]]
     ranges: list[tuple[SavedRange, Section]]
 
@@ -152,16 +153,30 @@ class SnapshotFile(NamedTuple):
 # Saving.
 
 
-def save_node(directory: Path, file: Path) -> list[str]:
+def save_node(directory: Path, file: Path, keys: KeyRing | None = None) -> list[str]:
     """Save the checkpoints and the log of a stopped or killed node to a file; return a report. Nothing else is changed.
 
     Raises:
         UsageError: The file exists, the directory is not a node's, or it has no data.
         Corrupt: Data in the directory is damaged.
     """
-    with owned(directory) as identity, created(file) as target, ExitStack() as stack:
+    lines: list[str] = []
+    with (
+        owned(directory) as identity,
+        created(file) as target,
+        closing(_node_chunks(directory, identity, file, lines)) as chunks,
+    ):
+        target.writelines(encrypted(chunks, keys) if keys else chunks)
+    return [*lines, f"encrypted with the key {keys.current}"] if keys else lines
+
+
+def _node_chunks(
+    directory: Path, identity: Mapping[str, object], file: Path, lines: list[str]
+) -> Generator[bytes, None, None]:
+    """Yield the content of a file, and add the report to `lines`."""
+    with ExitStack() as stack:
         require_states(directory)
-        groups, disk, lines = groups_of(directory), real_env(NodeId(0), directory).disk, list[str]()
+        groups, disk = groups_of(directory), real_env(NodeId(0), directory).disk
         if any((directory / "state").glob("audit-*")):
             raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
         node, log = NodeId(int(str(identity["node"]))), inspect_log(disk)
@@ -184,16 +199,16 @@ def save_node(directory: Path, file: Path) -> list[str]:
                         log.directory, written_by(logged), routes,
                     )  # fmt: skip
                     magic = WIDE_MAGIC if ranges or len(groups) > 1 else MAGIC
-                    target.writelines(chunks_of(magic + _HEADERS.encode(header), (), CHUNK_BYTES))
+                    yield from chunks_of(magic + _HEADERS.encode(header), (), CHUNK_BYTES)
                 with closing(state.base.snapshot()) as source:
-                    target.writelines(source.chunks(CHUNK_BYTES))
-            target.writelines(chunk for _name, _count, chunks in shares if group == 1 for chunk in chunks)
+                    yield from source.chunks(CHUNK_BYTES)
+            yield from (chunk for _name, _count, chunks in shares if group == 1 for chunk in chunks)
             lines += [f"group {group}: {line}" if len(groups) > 1 else line for line in report]
         for saved, pairs in ranges:
-            target.writelines(chunks_of(_RANGES.encode(saved), pairs, CHUNK_BYTES))
+            yield from chunks_of(_RANGES.encode(saved), pairs, CHUNK_BYTES)
     # "those of this node": a restore also needs the other nodes' files.
     lines += [f"{count:,} copies of keyspace {name}, those of this node" for name, count, _chunks in shares]
-    return lines + [f"{len(ranges):,} copies of ranges, those of this node"] * bool(ranges)
+    lines += [f"{len(ranges):,} copies of ranges, those of this node"] * bool(ranges)
 
 
 @contextmanager
@@ -267,7 +282,7 @@ def _shares(directory: Path, logged: Mapping[GroupId, Logged], parent: Path) -> 
 def read_snapshot(path: Path) -> SnapshotFile:
     """Verify a file, and return its contents. Raise Corrupt if it is damaged, UsageError if it cannot be read.
 
-    Only the shares are kept in memory, unless the file is a pipe, which can be read only once.
+    The pairs stay in the file, unless that is a pipe, which can be read only once.
     """
 
     def opener() -> IO[bytes]:
@@ -284,7 +299,7 @@ def read_snapshot(path: Path) -> SnapshotFile:
         group_end = share_end + max(0, header.group_count - 1)
         if len(sections) != (count := group_end + max(0, header.range_count or 0)):
             raise Corrupt(f"{path.name}: expected {count} parts, found {len(sections)}")
-        shares = [(load_share(header.node, MemoryBase(one.meta, one.kept)), one) for one in sections[2:share_end]]
+        shares = [(load_share(header.node, MemoryBase(one.meta)), one) for one in sections[2:share_end]]
         ranges = [(_RANGES.decode(one.meta or b""), one) for one in sections[group_end:]]
     except OSError as cause:
         raise UsageError(f"{path}: {cause.strerror}") from cause
@@ -309,9 +324,9 @@ def _read_sections(name: str, opener: Callable[[], IO[bytes]]) -> tuple[Header |
         size_bytes = file.seek(0, os.SEEK_END)
         file.seek(0)
         while (offset := file.tell()) < size_bytes:
-            reader, is_share = ChunkReader(name), header is not None and 0 <= len(sections) - 2 < len(header.keyspaces)
+            reader = ChunkReader(name)
             pairs = (pair for chunk in next_stream(name, file) for pair in reader.feed(chunk))
-            kept = [pair for pair in pairs if is_share or pair[0].startswith((_RECORDS, _FOUNDERS))]
+            kept = [pair for pair in pairs if pair[0].startswith((_RECORDS, _FOUNDERS))]
             if not sections and reader.meta and reader.meta.startswith((MAGIC, WIDE_MAGIC)):
                 header = _HEADERS.decode(reader.meta[len(MAGIC) :])
             sections.append(Section(reader.meta, partial(chunks_at, offset), kept))

@@ -15,7 +15,6 @@ from msgspec.structs import asdict, replace
 
 from quorate.api.asynchronous import Member
 from quorate.backups.founding import (
-    CHUNK_BYTES,
     Contents,
     check_configs,
     found_cluster,
@@ -43,11 +42,11 @@ from quorate.server import (
     exports,
     join_shares,
     load_merges,
-    load_share,
     routes_of,
+    share_pieces,
     write_record,
 )
-from quorate.storage import Base, LMDBBase, MemoryBase
+from quorate.storage import Base, LMDBBase
 from quorate.store import KeyValueStore, log_time
 
 Report = Callable[[str], None]
@@ -155,22 +154,12 @@ def _record_routes(layout: exports.Layout, config: Config) -> None:
 
 def _joined(timeline: Timeline, point: Point, config: Config, name: str) -> Joined:
     shares = (
-        load_share(NodeId(image.node), MemoryBase(image.meta, pairs))
+        piece
         for image in point.backup.images
         if image.part == f"keyspace.{name}"
-        for pairs in _portions(timeline.repository.pairs(image))
+        for piece in share_pieces(NodeId(image.node), image.meta, timeline.repository.pairs(image))
     )
     return join_shares(name, config.keyspaces[name], shares, load_merges(config.merges), DiskMap())
-
-
-def _portions(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
-    portion, size_bytes = [], 0
-    for pair in pairs:
-        portion.append(pair)
-        if (size_bytes := size_bytes + sum(map(len, pair))) > CHUNK_BYTES:
-            yield portion
-            portion, size_bytes = [], 0
-    yield portion
 
 
 def _expiring_earlier(pairs: Iterable[Pair], span_ms: int) -> Iterator[Pair]:

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +17,7 @@ from quorate.kernel.errors import Refused, UsageError
 from quorate.process.config_file import load_config
 from quorate.protocols.multi_leader import own_topology
 from quorate.protocols.transactions import RESERVED
+from quorate.runtime.encryption import KeyRing, decrypted
 from quorate.server import (
     Config,
     Keyspace,
@@ -27,6 +29,7 @@ from quorate.server import (
     exports,
     group_of,
     parse_label,
+    share_pieces,
     unresolved_writes,
 )
 
@@ -54,6 +57,11 @@ class SavedNodes:
             self.shares.setdefault(share.name, []).append(share)
         self.warnings: list[str] = []
         self._is_partial = is_partial
+
+    def share_pieces(self, name: str) -> Iterator[Share]:
+        """Read the cells of a leaderless keyspace, which are not in `shares`."""
+        for share, section in (pair for one in self.files for pair in one.shares if pair[0].name == name):
+            yield from share_pieces(share.node, section.meta, section.pairs())
 
     def report_missing(self, sentence: str) -> None:
         """Raise Refused for keys that would be lost, or add a warning if that is allowed."""
@@ -99,6 +107,15 @@ class SavedNodes:
         return pairs
 
 
+@contextmanager
+def open_saved(
+    paths: Sequence[Path], keys: KeyRing | str | Path | None, *, is_partial: bool = False
+) -> Iterator[SavedNodes]:
+    """Read files that may be encrypted."""
+    with ExitStack() as stack:
+        yield SavedNodes([stack.enter_context(decrypted(path, keys)) for path in paths], is_partial=is_partial)
+
+
 def _check_files(files: Sequence[SnapshotFile], headers: Sequence[Header]) -> None:
     if not files:
         raise UsageError("give at least one directory or file")
@@ -129,13 +146,13 @@ def back_up_stopped(
         is_partial: Leave out the keys that no source has, instead of raising Refused.
     """
     configs = {path: load_config(path) for path in sources if path.suffix == ".toml" and path.is_file()}
-    with TemporaryDirectory(prefix="quorate-backup-") as scratch:
+    with TemporaryDirectory(prefix="quorate-backup-") as scratch, ExitStack() as stack:
         files = []
         for place, path in enumerate(Path(configs[one].data) if one in configs else one for one in sources):
             files.append(Path(scratch, str(place)) if path.is_dir() else path)
             for line in save_node(path, files[-1]) if path.is_dir() else ():
                 report(f"{path}: {line}")
-        stopped = SavedNodes(files, is_partial=is_partial)
+        stopped = stack.enter_context(open_saved(files, repository.keys, is_partial=is_partial))
         cluster = _describe(stopped, next(iter(configs.values()), None))
         parts = list(_parts(stopped, cluster))
         repository.claim(cluster)

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from quorate.cli.access import Access, for_admin_with_old_login, for_clients
+from quorate.cli.backup_options import BackupKey
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 
@@ -45,11 +46,12 @@ def doctor(
 def save(
     directory: Annotated[Path, typer.Argument(help="Data directory of a stopped node.")],
     file: Annotated[Path, typer.Argument(help="Snapshot file to write; must not exist.")],
+    backup_key: BackupKey = "",
 ) -> None:
-    """Save all data of one stopped node to a file with checksums."""
+    """Save all data of one stopped node to a file with checksums; encrypted if there is a --backup-key."""
     from quorate.backups.backup import save_snapshot
 
-    save_snapshot(directory, file, Console())
+    save_snapshot(directory, file, Console(), key=backup_key)
 
 
 @snapshot.command("restore")
@@ -59,11 +61,12 @@ def restore(
     partial: Annotated[
         bool, typer.Option("--partial", help="Restore even if the files have no copy of some keys.")
     ] = False,
+    backup_key: BackupKey = "",
 ) -> None:
     """Create the data directories of a new cluster from snapshots, one directory per configuration."""
     from quorate.backups.backup import restore_snapshot
 
-    restore_snapshot(files, config, Console(), is_partial=partial)
+    restore_snapshot(files, config, Console(), is_partial=partial, key=backup_key)
 
 
 @snapshot.command("join")
@@ -75,11 +78,13 @@ def join(
         list[str] | None,
         typer.Option(help="Only this leaderless keyspace; may be repeated. Default: all."),
     ] = None,
+    backup_key: BackupKey = "",
 ) -> None:
     """Merge leaderless copies from snapshots into a running cluster; newer writes are kept (exit status 1: partial)."""
     from quorate.backups.joining import join_snapshots
 
-    raise typer.Exit(0 if join_snapshots(files, access.at, keyspace or [], Console(), access=access.login) else 1)
+    is_whole = join_snapshots(files, access.at, keyspace or [], Console(), access=access.login, key=backup_key)
+    raise typer.Exit(0 if is_whole else 1)
 
 
 def certs(

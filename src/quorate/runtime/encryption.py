@@ -163,8 +163,13 @@ def encrypting(file: Path, keys: KeyRing | None, *, replaces: bool = False) -> I
     with created(file, replaces=replaces) as target, TemporaryDirectory(prefix="quorate-export-") as scratch:
         yield (plain := Path(scratch, file.name))
         with plain.open("rb") as source:
-            target.write(FILE_MAGIC)
-            target.writelines(keys.seal(_pieces(source), FILE_MAGIC))
+            target.writelines(encrypted(_pieces(source), keys))
+
+
+def encrypted(pieces: Iterable[bytes], keys: KeyRing) -> Iterator[bytes]:
+    """Yield the content of an encrypted file."""
+    yield FILE_MAGIC
+    yield from keys.seal(pieces, FILE_MAGIC)
 
 
 def decrypt_file(file: Path, plain: Path, keys: KeyRing) -> None:
@@ -176,7 +181,7 @@ def decrypt_file(file: Path, plain: Path, keys: KeyRing) -> None:
 
 
 @contextmanager
-def decrypted(file: Path, key_file: str | Path | None) -> Iterator[Path]:
+def decrypted(file: Path, keys: KeyRing | str | Path | None) -> Iterator[Path]:
     """Yield the path to read: the file, or a private temporary copy if it is encrypted."""
     start = b""
     with suppress(OSError):  # the reader of the file reports it
@@ -187,5 +192,5 @@ def decrypted(file: Path, key_file: str | Path | None) -> Iterator[Path]:
         yield file
         return
     with TemporaryDirectory(prefix="quorate-import-") as scratch:
-        decrypt_file(file, plain := Path(scratch, file.name), KeyRing(key_file))
+        decrypt_file(file, plain := Path(scratch, file.name), keys if isinstance(keys, KeyRing) else KeyRing(keys))
         yield plain

@@ -47,6 +47,7 @@ from quorate.server.leaderless.backup_shares import (
     join_shares,
     load_share,
     share_chunks,
+    share_pieces,
 )
 from quorate.server.leaderless.layout import decoded, meta_at_rest, records_at_rest
 from quorate.server.leaderless.machine_config import load_merges, machine_config
@@ -145,6 +146,7 @@ __all__ = [
     "routes_of",
     "saved_ranges",
     "share_chunks",
+    "share_pieces",
     "to_keyspaces",
     "unresolved_writes",
     "users_in",

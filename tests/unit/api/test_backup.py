@@ -2,14 +2,17 @@
 
 import asyncio
 import io
+import tracemalloc
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 from rich.console import Console
+from typer.testing import CliRunner
 
 from quorate.backups.backup import restore_snapshot, save_snapshot
 from quorate.backups.joining import CELL_BYTES_MAX, PIECE_BYTES, batches
+from quorate.cli import backup, data
 from quorate.clocks import HybridStamp
 from quorate.env import Disk
 from quorate.kernel import NodeId, Record
@@ -17,6 +20,7 @@ from quorate.kernel.errors import Corrupt, QuorateError, Refused, UsageError
 from quorate.process.maintenance import examine
 from quorate.protocols.leaderless import RECORDS, Adopted, Born, Delete, Hinted, Preferences, Put, Stored, rule_named
 from quorate.runtime import lock_directory, real_env, worker
+from quorate.runtime.encryption import add_key
 from quorate.server import (
     Keyspace,
     Replication,
@@ -273,3 +277,39 @@ def test_shares_are_merged_by_the_rule_that_they_name() -> None:
     for rules in (("", ""), ("lww", "siblings")):
         with pytest.raises(Refused, match="do not agree on one conflict rule"):
             join_known([share._replace(rule=rule) for share, rule in zip(shares, rules, strict=True)])
+
+
+def test_a_restore_does_not_hold_the_cells_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = saved(tmp_path, 1, [Stored(b"%d" % number, put(bytes(100_000), 1)) for number in range(300)])
+    (config := tmp_path / "new.toml").write_text(
+        f"node = 1\ndata = 'new'\n[peers]\n1 = '127.0.0.1:7001'\n{CARTS.replace('2', '1')}"
+    )
+    monkeypatch.chdir(tmp_path)
+    tracemalloc.start()
+    try:
+        restore_snapshot([file], [config], shown := Shown(), is_partial=True)
+        assert tracemalloc.get_traced_memory()[1] < 20_000_000
+    finally:
+        tracemalloc.stop()
+    assert "keyspace carts: 300 keys" in shown.text.getvalue()
+
+
+def test_a_packed_node_is_encrypted_and_needs_its_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(line: str, key: str = "key") -> None:
+        app = data.snapshot if line.startswith("restore") else backup.app
+        assert CliRunner().invoke(app, line, env={"QUORATE_BACKUP_KEY": key}, catch_exceptions=False).exit_code == 0
+
+    monkeypatch.chdir(tmp_path)
+    add_key(Path("key"))
+    add_key(Path("other"))
+    stopped(Path("old"), 1, [Stored(b"a", cell := put(b"confidential", 1))])
+    run("pack old packed")
+    assert b"confidential" not in Path("packed").read_bytes()
+    add_key(Path("key"))
+    restore = "restore packed --partial" + "".join(f" --config {path}" for path in configs(tmp_path))
+    for line in (restore, "create rescued --partial --from packed"):
+        for key, reason in (("", "no key was given"), ("other", "wrong key file")):
+            with pytest.raises(UsageError, match=reason):
+                run(line, key)
+        run(line)
+    assert {b"a": cell} in restored(tmp_path).values()

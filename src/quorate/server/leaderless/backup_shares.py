@@ -26,9 +26,10 @@ from quorate.protocols.leaderless import (
 from quorate.protocols.multi_leader import own_topology
 from quorate.server.config import Keyspace, Replication
 from quorate.server.leaderless.layout import Unwritten, decoded, meta_at_rest, records_at_rest
-from quorate.storage import Base, chunks_of
+from quorate.storage import Base, MemoryBase, chunks_of
 
 _CHECKPOINT_BYTES: Final = 4 << 20
+_PIECE_BYTES: Final = 1 << 20
 
 
 class Share(NamedTuple):
@@ -96,6 +97,17 @@ def load_share(node: NodeId, base: Base) -> Share:
     return Share(node, meta_at_rest(base).name, meta_at_rest(base).rule, list(records_at_rest(base)))
 
 
+def share_pieces(node: NodeId, meta: bytes | None, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[Share]:
+    """Yield a share in pieces of limited size."""
+    piece, size_bytes = [], 0
+    for pair in pairs:
+        piece.append(pair)
+        if (size_bytes := size_bytes + sum(map(len, pair))) > _PIECE_BYTES:
+            yield load_share(node, MemoryBase(meta, piece))
+            piece, size_bytes = [], 0
+    yield load_share(node, MemoryBase(meta, piece))
+
+
 def check_cells(rule_name: str, records: Iterable[Record]) -> CellCheck:
     """Decode every cell and hint in the canonical records of a node. Complexity: O(bytes of all cells)."""
     # The merge function does not affect the cell format.
@@ -158,8 +170,10 @@ def join_shares(
     )
 
 
-def join_known(shares: Sequence[Share]) -> dict[bytes, bytes]:
-    """Merge all shares of a keyspace by the conflict rule that they name.
+def join_known(
+    shares: Sequence[Share], pieces: Iterable[Share] | None = None, cells: MutableMapping[bytes, bytes] | None = None
+) -> Mapping[bytes, bytes]:
+    """Merge all shares of a keyspace by the conflict rule that they name. Their cells may come in `pieces`.
 
     Raises:
         Refused: the shares name no rule or different rules, or a cell is not valid for the rule.
@@ -171,7 +185,7 @@ def join_known(shares: Sequence[Share]) -> dict[bytes, bytes]:
     # The result of a merge function is not stored in cells.
     plain = "siblings" if rules[0].startswith("merge:") else rules[0]
     declared = Keyspace(replication=Replication(by="leaderless"), conflicts=plain)
-    return dict(join_shares(name, declared, [share._replace(rule=plain) for share in shares], {}).cells)
+    return join_shares(name, declared, (share._replace(rule=plain) for share in pieces or shares), {}, cells).cells
 
 
 def copies_of_all(shares: Iterable[Share]) -> int:
