@@ -39,23 +39,59 @@ def test_a_user_stays_within_its_quota_on_all_nodes_and_after_a_restart(secured,
         async with site.client() as db:
             with pytest.raises(DiskFull, match="user eve"):
                 await db.queue("mail").put("x" * 5_000)
-        await eve("SET e:wide:1 1")
-        assert "cannot be measured" in eve.error
+        assert await eve("SET e:wide:1", value) == "DISKFULL"
         for peer, line in ((eve, "DEL e:0 e:1"), (site.admin, "DEL e:2 e:3")):
             assert await peer(line) == 2
             await asyncio.sleep(1)
             assert await eve("SET e:x", 2 * value) == b"OK"
 
 
-def test_a_full_bucket_can_be_emptied(secured, quotas):
-    @secured()
+KINDS = {
+    "ranges": {"placement": {"by": "range"}},
+    "leaderless": {"replication": {"by": "leaderless", "replicas": 3}},
+    "multi-leader": {"replication": {"by": "multi-leader"}},
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_key_of_a_keyspace_counts_once_whichever_nodes_hold_it(secured, quotas, kind):
+    @secured(4, keyspaces={"wide": {"prefix": "w:", **KINDS[kind]}})
+    async def _(site):
+        async def require_percent(expected, after_s=1):
+            await asyncio.sleep(after_s)
+            assert {one.node.info().counters["quota_used_percent"] for one in site.live().values()} == {expected}
+
+        value = bytes(5_040)
+        for key in ("w:e0", "w:other", "e:in-the-default-keyspace"):
+            assert await site.admin(f"SET {key}", value) == b"OK"
+        eve = await site.user("+@all %RW@wide~w:e* %RW@wide~e:*")
+        await require_percent(10)
+        assert {await eve(f"SET w:e{n}", value) for n in range(8)} == {b"OK"}
+        await require_percent(80)
+        site.hosts[2].crash()
+        await require_percent(80, 3)
+        site.hosts[2].restart()
+        await require_percent(80, 3)
+        for place in range(4):
+            assert await (await site.login("eve", place))("SET w:e9", 3 * value) == "DISKFULL"
+        assert [await eve(f"DEL w:e{n}") for n in range(3)] == [1, 1, 1]
+        await require_percent(50)
+        assert await eve("SET w:e9", 3 * value) == b"OK"
+
+
+@pytest.mark.parametrize("keyspaces", [{}, {"files": {"prefix": "quorate:objects:{photos}:", **KINDS["ranges"]}}])
+def test_a_full_bucket_can_be_emptied(secured, quotas, keyspaces):
+    @secured(keyspaces=keyspaces)
     async def _(site):
         await site.user("+@all ~* &*", name="ann")
         async with site.client("ann") as db:
             photos, rng = db.objects("photos"), random.Random(1)
             await photos.put("a", rng.randbytes(100_000))
-            with pytest.raises(DiskFull, match="bucket photos"):
-                await photos.put("b", rng.randbytes(10_000))
+            for pause_s in (0, 1):
+                await asyncio.sleep(pause_s)
+                with pytest.raises(DiskFull, match="bucket photos"):
+                    await photos.put("b", rng.randbytes(10_000))
             await db.objects("photos2").put("b", rng.randbytes(200_000))
             await photos.delete("a")
             await photos.collect(force=True)

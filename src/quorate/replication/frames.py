@@ -68,6 +68,8 @@ class Kind(IntEnum):
     FLOORS = 32
     # Replicas compare their digests; see `server/healing/comparison.py`.
     DIGESTS = 33
+    # What the sender stores for each bucket and user; see `server/keyspace_usage.py`.
+    USAGE = 36
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -2,11 +2,12 @@
 
 The commit of an SQL database states its new size, so that limit is exact. For a bucket or a user, each node measures
 its own replicas, and adds what it has admitted since. Writes through other nodes count once they are measured.
+For ranges and leaderless keyspaces, it adds the measurements of all nodes (`keyspace_usage.py`).
 """
 
 import re
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -15,7 +16,11 @@ from typing import Final
 from quorate.doors.access import Users
 from quorate.kernel.errors import Refused
 from quorate.server.config import DATABASE_COUNT
+from quorate.server.keyspace_usage import KeyspaceUsage
+from quorate.server.leaderless.part import LeaderlessReplica
 from quorate.server.node import Node
+from quorate.server.ranges.part import RangesPart
+from quorate.server.tenant_meters import CellsMeter, RangesMeter
 from quorate.store import Change, NodeInfo, ReplyError, access
 
 _OF_DATABASE: Final = re.compile(rb"quorate:sql:\{([^}]+)\}:(?:head|page:00([0-9a-f]{8})[0-9a-f]+)")
@@ -25,25 +30,47 @@ _CLEANUP_BYTES_MIN: Final = 16 << 20
 
 
 class _Allowance:
-    """The quota of a bucket or a user."""
+    """The quota of a user, or of a bucket with its prefix."""
 
-    def __init__(self, prefixes: list[bytes], db_count: int, includes: Callable[[bytes], bool], rules: object) -> None:
-        self.prefixes, self.rules, self.limit_bytes = prefixes, rules, 0
-        self.gauge = access.Gauge(((db, prefix) for db in range(db_count) for prefix in prefixes), includes)
+    def __init__(self, title: str, owner: access.User | bytes, areas: Sequence[access.Area]) -> None:
+        self.title, self._owner, self.limit_bytes = title, owner, 0
+        self.rules: object = owner if isinstance(owner, bytes) else list(owner.keys)
+        if isinstance(owner, bytes):
+            self.prefixes, db_count = [owner], 1
+        else:
+            self.prefixes, db_count = (
+                [one.glob.prefix for one in owner.keys.values() if "W" in one.modes],
+                DATABASE_COUNT,
+            )
+        self.gauge = access.Gauge(
+            ((db, prefix) for db in range(db_count) for prefix in self.prefixes),
+            lambda db, key: self.includes(access.keyspace_of(areas, db, key), key),
+        )
+        # The bytes in ranges and leaderless keyspaces.
+        self.elsewhere_bytes = 0
         # What this node has admitted during the previous sweep and the current one.
         self.admitted = deque([0, 0], 2)
         # The lowest size since the limit was set. A client declares its cleanups itself, so they need a bound too.
         self.lowest_bytes = inf
         self.gauge.begin_sweep()
 
+    def includes(self, keyspace: str | None, key: bytes) -> bool:
+        """Return whether a key with one of the prefixes counts."""
+        return isinstance(self._owner, bytes) or self._owner.may("W", key, None, keyspace)
+
+    @property
+    def used_bytes(self) -> int:
+        return self.gauge.used_bytes + self.elsewhere_bytes
+
     def has_room(self, size_bytes: int, *, is_cleanup: bool) -> bool:
         limit: float = self.limit_bytes
         if is_cleanup:
             limit = 2 * max(limit, self.lowest_bytes, _CLEANUP_BYTES_MIN)
-        return self.gauge.used_bytes + sum(self.admitted) + size_bytes <= limit
+        return self.used_bytes + sum(self.admitted) + size_bytes <= limit
 
-    def begin_sweep(self) -> None:
-        self.lowest_bytes = min(self.lowest_bytes, self.gauge.used_bytes)
+    def begin_sweep(self, *, is_complete: bool) -> None:
+        if is_complete:
+            self.lowest_bytes = min(self.lowest_bytes, self.used_bytes)
         self.admitted.append(0)
         self.gauge.begin_sweep()
 
@@ -54,9 +81,10 @@ class QuotaGuard:
     def __init__(self, node: Node, users: Users) -> None:
         self._node, self._users = node, users
         self._databases: dict[str, int] = {}
-        # By "bucket NAME" or "user NAME"; and their gauges by the length of a prefix and the prefix.
+        # By "bucket NAME" or "user NAME"; and by the length of a prefix and the prefix.
         self._allowances: dict[str, _Allowance] = {}
-        self._gauges: dict[int, dict[bytes, list[access.Gauge]]] = {}
+        self._by_prefix: dict[int, dict[bytes, list[_Allowance]]] = {}
+        self._usage = KeyspaceUsage(node.context)
         self._sweeping: deque[_Allowance] = deque()
         users.on_change[self._configure] = node.on_missed[self._mark_all] = None
         node.on_look.append(self._look)
@@ -65,26 +93,24 @@ class QuotaGuard:
 
     def _configure(self) -> None:
         node, quotas, old = self._node, self._node.config.quotas, self._allowances
-        self._databases, self._allowances, self._gauges = quotas.in_bytes("databases"), {}, {}
+        self._databases, self._allowances, self._by_prefix = quotas.in_bytes("databases"), {}, {}
 
-        def add(title: str, limit_bytes: int, new: _Allowance) -> None:
+        def add(title: str, limit_bytes: int, owner: access.User | bytes) -> None:
+            new = _Allowance(title, owner, self._users.areas)
             one = self._allowances[title] = old[title] if title in old and old[title].rules == new.rules else new
             if one.limit_bytes != limit_bytes:
                 one.limit_bytes, one.lowest_bytes = limit_bytes, inf
             for prefix in one.prefixes:
-                self._gauges.setdefault(len(prefix), {}).setdefault(prefix, []).append(one.gauge)
+                self._by_prefix.setdefault(len(prefix), {}).setdefault(prefix, []).append(one)
 
         for name, limit in quotas.in_bytes("buckets").items():
             if limit:
-                add(f"bucket {name}", limit, _Allowance([b"quorate:objects:{%b}:" % name.encode()], 1, bool, None))
+                add(f"bucket {name}", limit, b"quorate:objects:{%b}:" % name.encode())
         for name, limit in quotas.in_bytes("users").items():
             if limit and (user := self._users.all.get(name)):
-                globs = [grant.glob for grant in user.keys.values() if "W" in grant.modes]
-                prefixes, includes = (
-                    [one.prefix for one in globs],
-                    partial(_any, [one.matches_cheaply for one in globs]),
-                )
-                add(f"user {name}", limit, _Allowance(prefixes, DATABASE_COUNT, includes, list(user.keys)))
+                add(f"user {name}", limit, user)
+        if self._allowances != old:
+            self._usage.use(list(self._meters()))
         self._sweeping = deque(one for one in self._allowances.values() if one.gauge.is_sweeping)
         self._users.quota = self.refusal if self._databases or self._allowances else None
         if node.sql is not None:
@@ -92,12 +118,28 @@ class QuotaGuard:
         if self._allowances or old:
             (node.watch if self._allowances else node.unwatch)(self._mark)
 
+    def _meters(self) -> Iterator[RangesMeter | CellsMeter]:
+        wholes = [prefix for one in self._allowances.values() for prefix in one.prefixes]
+        for area in self._users.areas:
+            part, tenants = self._node.keyspaces.get(area.name), partial(self._tenants, area)
+            # A keyspace stores its keys without its own prefix.
+            prefixes = [one[len(area.prefix) :] for one in wholes if one.startswith(area.prefix[: len(one)])]
+            if prefixes and isinstance(part, RangesPart):
+                yield RangesMeter(part, prefixes, tenants)
+            elif prefixes and isinstance(part, LeaderlessReplica):
+                yield CellsMeter(part, tenants)
+
+    def _candidates(self, key: bytes) -> Iterable[_Allowance]:
+        return {one: None for length, found in self._by_prefix.items() for one in found.get(key[:length], ())}
+
+    def _tenants(self, area: access.Area, key: bytes) -> list[str]:
+        return [one.title for one in self._candidates(area.prefix + key) if one.includes(area.name, area.prefix + key)]
+
     def _mark(self, change: Change) -> None:
         if change.kind == "flush":
             self._mark_all()
-        for length, gauges in self._gauges.items():
-            for gauge in gauges.get(change.key[:length], ()):
-                gauge.mark(change.db, change.key)
+        for one in self._candidates(change.key):
+            one.gauge.mark(change.db, change.key)
 
     def _mark_all(self) -> None:
         for one in self._allowances.values():
@@ -110,9 +152,12 @@ class QuotaGuard:
             return
         if any(one.group.is_paused or one.group.applying.unfinished for one in replicas):
             return
-        for one in self._allowances.values():
+        self._usage.look(list(self._allowances))
+        peers = [one for one in self._node.first.configuration.voters if one != self._node.env.node]
+        for title, one in self._allowances.items():
+            one.elsewhere_bytes = self._usage.used_bytes[title]
             if not one.gauge.is_sweeping:
-                one.begin_sweep()
+                one.begin_sweep(is_complete=self._usage.is_complete(title, peers))
                 self._sweeping += [one] * one.gauge.is_sweeping
         while self._sweeping and cost < _LOOK_COST_MAX:
             cost += (one := self._sweeping.popleft()).gauge.step([replica.state for replica in replicas])
@@ -127,10 +172,6 @@ class QuotaGuard:
             bucket = _OF_BUCKET.match(one.key)
             for title in (own, f"bucket {bucket[1].decode(errors='replace')}" if bucket else ""):
                 if title in self._allowances:
-                    keyspace = self._node.config.keyspaces.get(one.keyspace)
-                    if keyspace is not None and keyspace.kind != "raft":
-                        why = f"the quota of the {title} cannot be measured in keyspace {one.keyspace}"
-                        return ReplyError("ERR", f"{why}; use the default keyspace, or remove the quota")
                     sizes[title] += one.size_bytes
                     is_cleanup &= one.is_cleanup
         for title, size_bytes in sizes.items():
@@ -154,12 +195,8 @@ class QuotaGuard:
         return None
 
     def _describe(self, info: NodeInfo) -> None:
-        if shares := [100 * one.gauge.used_bytes // one.limit_bytes for one in self._allowances.values()]:
+        if shares := [100 * one.used_bytes // one.limit_bytes for one in self._allowances.values()]:
             info.counters["quota_used_percent"] = max(shares)
-
-
-def _any(tests: Sequence[Callable[[bytes], bool]], key: bytes) -> bool:
-    return any(test(key) for test in tests)
 
 
 def _exceeded(title: str, limit_bytes: int) -> ReplyError:

@@ -16,7 +16,8 @@ from tests.searches import search
 @pytest.mark.parametrize("seed", search(range(50), quick_count=3))
 def test_it_equals_a_complete_count_and_its_cost_follows_the_change(seed, monkeypatch):
     monkeypatch.setattr(gauges, "_SPAN_COST_MAX", 4)
-    rng, state, gauge = random.Random(seed), open_state(MemoryBase()), Gauge([(0, b"a"), (0, b"a1"), (0, b"b")], bool)
+    rng, state = random.Random(seed), open_state(MemoryBase())
+    gauge = Gauge([(0, b"a"), (0, b"a1"), (0, b"b")], lambda _db, _key: True)
     state.on_change = lambda change: gauge.mark(change.db, change.key)
 
     def sweep(step_count=10_000):

@@ -52,6 +52,8 @@ class Versions:
         self.table = table
         self.prefix = prefix
         self._newest = prefix + b"k"
+        # Called with a key, its old value and its new one, if set.
+        self.on_put: Callable[[bytes, bytes | None, bytes | None], None] | None = None
 
     def _older(self, key: bytes) -> bytes:
         return self.prefix + b"h" + key.replace(b"\0", b"\0\1") + b"\0\0"
@@ -66,6 +68,8 @@ class Versions:
             if old[8:9] == EXPIRING:
                 self.table.put(_due(name, old), None)
         self._store(name, stamp + (value or b""))
+        if self.on_put is not None:
+            self.on_put(key, old and old[8:], value)
 
     def _store(self, name: bytes, data: bytes) -> None:
         self.table.put(name, data)

@@ -9,7 +9,7 @@ released. The log may overlap with the checkpoint: records are replayed in order
 
 import asyncio
 import logging
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Final
 
 from quorate.kernel import Call, Malformed, NodeId, Output, Record, milliseconds, seconds
@@ -84,6 +84,8 @@ class LeaderlessReplica(KeyspacePart):
         # Whether this node lacks cells that it had acknowledged; see `refill.py`.
         self.is_refilling = False
         self.listing: KeyListing | None = None
+        # Called with the key of each changed cell, if set.
+        self.on_stored: Callable[[bytes], None] | None = None
         self._dirty: dict[Caller, None] = {}
         self._gathering = Gathering(turn_max=context.config.limits.gather_turn_max)
         self._unwritten = Unwritten()
@@ -287,6 +289,8 @@ class LeaderlessReplica(KeyspacePart):
     def _on_persist(self, records: tuple[Record, ...], ordinal: int) -> None:
         for record in records:
             self._note(record, ordinal)
+            if self.on_stored is not None and isinstance(record, Stored):
+                self.on_stored(record.key)
         if self.listing is not None and (buckets := self.listing.buckets) is not None:
             for record in records:
                 if isinstance(record, Stored):

@@ -9,9 +9,12 @@ from quorate.store.access.gauge import Gauge
 from quorate.store.access.needs import LEVELS, WRAPPERS, Area, DeniedError, Guard, keyspace_of
 from quorate.store.access.scopes import SCRIPTS, confined
 from quorate.store.access.user import NO_PASSWORD, User
+from quorate.store.state.eviction_ledger import counted_bytes
+from quorate.store.state.eviction_settings import KEY_BYTES
 
 __all__ = [
     "CLASS_NAMES",
+    "KEY_BYTES",
     "LEVELS",
     "NO_PASSWORD",
     "PORT_FLAGS",
@@ -27,6 +30,7 @@ __all__ = [
     "all_names",
     "classes_of",
     "confined",
+    "counted_bytes",
     "keyspace_of",
     "name_of",
 ]

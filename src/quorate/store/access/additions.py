@@ -10,7 +10,7 @@ from quorate.common.reply import ReplyError
 from quorate.kernel import Malformed
 from quorate.protocols import transactions as ranges
 from quorate.store import cleanups
-from quorate.store.access.needs import LEVELS, Area, keyspace_of
+from quorate.store.access.needs import LEVELS, Area
 from quorate.store.command import find, keys_of
 from quorate.store.state.eviction_settings import KEY_BYTES
 
@@ -22,8 +22,6 @@ class Addition(NamedTuple):
     size_bytes: int
     # Only if it sets a string.
     value: bytes
-    # Empty outside of declared keyspaces.
-    keyspace: str
     is_cleanup: bool = False
 
 
@@ -37,7 +35,7 @@ def additions(areas: Sequence[Area], db: int, args: list[bytes], outer: int = 0)
     elif name == "quorate.do" and not isinstance(inner := unwrap(args), ReplyError):
         area = next((one for one in areas if one.name == inner[0].keyspace), None)
         for one in additions(areas, db, inner[1], level):
-            yield one._replace(key=area.prefix + one.key, keyspace=area.name) if area else one
+            yield one._replace(key=area.prefix + one.key) if area else one
     elif name == "quorate.exec" and len(args) == 2:
         parts = transaction_parts(Command(db, args))
         found = [one for part in parts for one in additions(areas, part.db, part.args, level)]
@@ -46,17 +44,19 @@ def additions(areas: Sequence[Area], db: int, args: list[bytes], outer: int = 0)
         yield from (one._replace(is_cleanup=True) for one in found) if is_cleanup else found
     elif name == "quorate.ranges" and len(args) == 3:
         with suppress(Malformed):
-            yield from _in_ranges(args[1].decode(errors="replace"), ranges.REQUESTS.decode(args[2])[1])
+            yield from _in_ranges(ranges.REQUESTS.decode(args[2])[1])
     elif args and (spec := find(args[0])) and "denyoom" in spec.flags and spec.accepts(len(args)):
         values = dict(zip(args[1::2], args[2::2], strict=False)) if name in ("mset", "set") else {}
         keys = keys_of(spec, args) or [b""]
         size_bytes = KEY_BYTES + sum(map(len, args)) // len(keys)
-        yield from (Addition(key, size_bytes, values.get(key, b""), keyspace_of(areas, db, key) or "") for key in keys)
+        yield from (Addition(key, size_bytes, values.get(key, b"")) for key in keys)
 
 
-def _in_ranges(keyspace: str, request: ranges.Request) -> Iterator[Addition]:
+def _in_ranges(request: ranges.Request) -> Iterator[Addition]:
     for commit in request.commits if isinstance(request, ranges.Commits) else [request]:
         if isinstance(commit, ranges.Commit):
             written = {key: stored[1:] for key, stored in commit.writes.items() if stored}
             is_cleanup = cleanups.is_declared((key for key in commit.writes if key not in written), written)
-            yield from (Addition(key, len(value), value, keyspace, is_cleanup) for key, value in written.items())
+            yield from (
+                Addition(key, KEY_BYTES + len(key) + len(value), value, is_cleanup) for key, value in written.items()
+            )

@@ -26,7 +26,7 @@ _Place = tuple[int, bytes]
 class Gauge:
     """The size of the keys that are below one of the prefixes, each with its database, and pass a test."""
 
-    def __init__(self, prefixes: Iterable[_Place], includes: Callable[[bytes], bool]) -> None:
+    def __init__(self, prefixes: Iterable[_Place], includes: Callable[[int, bytes], bool]) -> None:
         self.used_bytes = 0
         self._includes = includes
         # The start of each span → its end and its bytes. Spans do not overlap.
@@ -72,7 +72,7 @@ class Gauge:
                 end, old_bytes = key, old_bytes - rest_bytes
                 break
             cost += 1 + key_bytes // _BYTES_PER_COST
-            size_bytes += key_bytes * self._includes(key)
+            size_bytes += key_bytes * self._includes(db, key)
         self._spans[start] = end, size_bytes
         self.used_bytes += size_bytes - old_bytes
         before = next(self._spans.irange((db, b""), start, (True, False), reverse=True), None)
