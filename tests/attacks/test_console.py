@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 import msgspec
 import pytest
 
-from quorate.doors.http.display import show
 from quorate.server import Config
 from quorate.server.config.schema import TLS, Listen
+from quorate.server.console.display import show
 from quorate.server.server import _http_reaches_data
 from quorate.services import Drop
 from quorate.services.workflows import Failed, current_step, parallel, signal, step, workflow

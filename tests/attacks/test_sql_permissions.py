@@ -122,7 +122,7 @@ def test_the_reports_of_a_reader_are_limited_and_leave_room_for_writers(secured,
 
 
 def test_the_console_applies_the_same_permissions(secured, monkeypatch):
-    monkeypatch.setattr("quorate.doors.http.sql_views.PAGE_COUNT", 1)
+    monkeypatch.setattr("quorate.server.console.sql_views.PAGE_COUNT", 1)
 
     @secured(ports={"http": 80}, keyspaces={"shop": {"placement": {"by": "range"}}}, trail_key="k" * 32)
     async def _(site):

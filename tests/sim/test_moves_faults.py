@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.client.local import plain
+from quorate.common.reply import plain
 from quorate.kernel import LogIndex, milliseconds
 from quorate.kernel.errors import DefiniteError, QuorateError, Refused
 from quorate.server.moves import copier, mover

@@ -119,7 +119,7 @@ async def test_collections_expiry_and_indexes_survive_a_restore(bed: Bed, tmp_pa
     with pytest.raises(UsageError, match="not empty"):
         await restore_backup(bed.shop, [file])
     await bed.fill(list("abcde"), None)
-    monkeypatch.setattr("quorate.client.ranges.indexes.KEY_COUNT_MAX", 3)
+    monkeypatch.setattr("quorate.common.range_indexes.KEY_COUNT_MAX", 3)
     await restore_backup(bed.shop, [file])
     assert await asyncio.gather(*map(ask, ["SCARD s:a", "HGET s:b f", "ZSCORE s:c m", "TTL s:d"])) == [1, b"v", 2, 99]
     assert await bed.shop.find("by_n", 1) == [(b"e", wanted[b"e"])]

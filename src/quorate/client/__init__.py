@@ -11,22 +11,25 @@ from quorate.client.executor import Consistency, Executor, KeyChange
 from quorate.client.identity import cluster_id_in
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
-from quorate.client.local import LocalExecutor, plain
+from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
-from quorate.client.moves import MoveStatus, move_keys
+from quorate.client.moves import move_keys
 from quorate.client.obstacles import WrongSettings
-from quorate.client.ranges.indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
-from quorate.client.tracing import is_tracing, operation_name, program_span, to_span_context
+from quorate.client.tracing import is_tracing, program_span, to_span_context
 from quorate.client.transaction import SqlConnection, Transaction, add_command, current_work
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
+from quorate.common.key_positions import operation_name
+from quorate.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
+from quorate.common.range_messages import MoveStatus
+from quorate.common.reply import plain
 from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [

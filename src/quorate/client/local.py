@@ -8,20 +8,15 @@ import msgspec
 
 from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange, check_lengths
-from quorate.client.tracing import is_tracing, operation_name, request_span
+from quorate.client.tracing import is_tracing, request_span
 from quorate.common import subscriptions
 from quorate.common.backend import Backend, Change, keyspace_reply
 from quorate.common.caller import Answer
 from quorate.common.commands import Command
+from quorate.common.key_positions import operation_name
 from quorate.common.reply import (
-    Coordinate,
-    KeyedRows,
-    NilArray,
-    Pairs,
     ReplyError,
-    ReplySet,
-    SimpleString,
-    format_double,
+    plain,
 )
 from quorate.env import Env, Tracer, error_type
 from quorate.kernel.deprecation import old_code
@@ -29,31 +24,6 @@ from quorate.kernel.errors import NotLeader, from_code
 
 _ATTEMPT_COUNT_MAX = 5
 """Maximum attempts for a write that certainly was not applied because the leader changed."""
-
-
-def plain(reply: Any) -> Any:
-    """Return a reply as a RESP3 client would. Errors of single commands of a transaction are returned as values."""
-    match reply:
-        case SimpleString(text):
-            return text.encode()
-        case ReplySet(items):
-            return list(items)
-        case Pairs(items):
-            return [list(pair) for pair in items]
-        case Coordinate():
-            return float(format_double(reply))
-        case NilArray():
-            return None
-        case KeyedRows():
-            return dict(map(plain, reply))
-        case list():
-            return [plain(item) for item in reply]
-        case dict():
-            return {plain(key): plain(value) for key, value in reply.items()}
-        case ReplyError(code, text):
-            return from_code(code, text)
-        case _:
-            return reply
 
 
 class LocalExecutor:

@@ -2,49 +2,17 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
 from quorate.client.database import Database
+from quorate.common.range_messages import MoveStatus
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
 
 _POLL_S_MIN, _POLL_S_MAX = 0.02, 0.5
 _OUTAGE_MAX: Final = seconds(60)
-
-
-class MoveStatus(msgspec.Struct):
-    """How far a move is. The counts begin again when another node continues it."""
-
-    state: Literal["stopped", "copying", "catching up", "deleting", "done", "failed", "cancelling", "cancelled"]
-    # Keys that were passed while copying, and while comparing.
-    copied_count: int = 0
-    compared_count: int = 0
-    written_bytes: int = 0
-    # Keys and pages that clients have changed since they were copied.
-    behind_count: int = 0
-    # Keys that were deleted from the default keyspace after the switch.
-    deleted_count: int = 0
-    # The longest time for which writers had to wait.
-    paused_ms: int = 0
-    # The error of the last step, which is being repeated.
-    obstacle: str = ""
-    # If it has failed: the keys that the ranges cannot hold, each with the reason.
-    problem_count: int = 0
-    problems: list[tuple[bytes, str]] = []
-
-    def __str__(self) -> str:
-        counts = f"{self.copied_count:,} keys copied ({self.written_bytes / 1e6:,.1f} MB written)"
-        counts += f", {self.compared_count:,} compared"
-        match self.state:
-            case "catching up":
-                counts += f", {self.behind_count:,} changed since"
-            case "deleting" | "done":
-                counts += f", {self.deleted_count:,} deleted from the default keyspace"
-            case "stopped" | "cancelling" | "cancelled":
-                return self.state
-        return f"{self.state}: {counts}" + (f"; waiting, because {self.obstacle}" if self.obstacle else "")
 
 
 async def move_keys(

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from quorate.client.items import Item, Siblings, Versioned
-from quorate.client.ranges.indexes import Term
 from quorate.client.values import Key
+from quorate.common.range_indexes import Term
 
 P = ParamSpec("P")
 T = TypeVar("T")

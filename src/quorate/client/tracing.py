@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from quorate.common.key_positions import POSITIONS
+from quorate.common.key_positions import operation_name
 from quorate.env import Address, TraceContext
 
 
@@ -17,16 +17,6 @@ def is_tracing() -> bool:
     # Another thread may be in the middle of the import.
     current = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
     return current is not None and current().is_recording()
-
-
-def operation_name(args: Sequence[bytes]) -> str:
-    """Return the name of the store command that a request runs; "" if there is none."""
-    name = args[0].upper()
-    if name == b"QUORATE.ONCE" and len(args) > 3 and args[2] != b"0":
-        name = args[3]
-    elif name == b"QUORATE.READ" and len(args) > 2:
-        name = args[2]
-    return name.upper().decode() if name.upper() in POSITIONS else ""
 
 
 def to_span_context(context: TraceContext, *, is_remote: bool = True) -> Any:

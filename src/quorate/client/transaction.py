@@ -14,11 +14,11 @@ from quorate.client.items import items_in, to_bounds
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
-from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import Owner, RangeTransaction, owner_of
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.common.commands import PHANTOM_FOUND, Command, phantom_check, transaction
+from quorate.common.range_indexes import Term
 from quorate.common.range_messages import KEY_COUNT_MAX
 from quorate.common.reply import NilArray
 from quorate.kernel import TimeSpan

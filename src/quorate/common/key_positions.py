@@ -73,3 +73,13 @@ def routing_keys(args: list[bytes], *, with_locks: bool = True) -> list[bytes]:
         elif name in POSITIONS:
             keys += keys_at(part.args, *POSITIONS[name][:4])[0 if with_locks else POSITIONS[name][4] :]
     return keys
+
+
+def operation_name(args: Sequence[bytes]) -> str:
+    """Return the name of the store command that a request runs; "" if there is none."""
+    name = args[0].upper()
+    if name == b"QUORATE.ONCE" and len(args) > 3 and args[2] != b"0":
+        name = args[3]
+    elif name == b"QUORATE.READ" and len(args) > 2:
+        name = args[2]
+    return name.upper().decode() if name.upper() in POSITIONS else ""

@@ -20,9 +20,11 @@ ReplyError       error                      error
 from collections.abc import Sequence
 from enum import Enum
 from math import isinf
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
+
+from quorate.kernel.errors import from_code
 
 
 class SimpleString(msgspec.Struct, frozen=True, gc=False):
@@ -181,3 +183,28 @@ def wrong_arity(name: bytes) -> ReplyError:
 
 class NeedsLogError(Exception):
     """A read found a key that has expired by the wall clock but not yet by log time."""
+
+
+def plain(reply: Any) -> Any:
+    """Return a reply as a RESP3 client would. Errors of single commands of a transaction are returned as values."""
+    match reply:
+        case SimpleString(text):
+            return text.encode()
+        case ReplySet(items):
+            return list(items)
+        case Pairs(items):
+            return [list(pair) for pair in items]
+        case Coordinate():
+            return float(format_double(reply))
+        case NilArray():
+            return None
+        case KeyedRows():
+            return dict(map(plain, reply))
+        case list():
+            return [plain(item) for item in reply]
+        case dict():
+            return {plain(key): plain(value) for key, value in reply.items()}
+        case ReplyError(code, text):
+            return from_code(code, text)
+        case _:
+            return reply

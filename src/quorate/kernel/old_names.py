@@ -54,6 +54,7 @@ OLD_NAMES: Final = {
 """Package → old name → its target, and the replacement if that is not the target."""
 
 MOVED_NAMES: Final = {
+    "quorate.doors.http": _moved("server.console.application", "Application"),
     "quorate.api": {
         **_moved("backups.backup", "restore_snapshot save_snapshot"),
         **_moved("backups.joining", "join_snapshots member_addresses"),

@@ -10,12 +10,13 @@ from quorate.client import LocalExecutor
 from quorate.common import limits as store_limits
 from quorate.doors.access import Trail
 from quorate.doors.dns import DNSServer
-from quorate.doors.http import Application, HttpConfig, HttpServer, Overview
+from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.kernel.deprecation import old_code
 from quorate.server.config import Config, Limits, parse_address
 from quorate.server.config.loader import users_in
+from quorate.server.console.application import Application
 from quorate.server.drills import Drills
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of

@@ -9,6 +9,7 @@ from quorate.kernel import maybe_defer_imports
 from quorate.kernel.deprecation import keep_old_names
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.common.instances import Instance, check_label
     from quorate.payloads import decode_for_display
     from quorate.services import backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
@@ -37,7 +38,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
     from quorate.services.registry.health import health_check
-    from quorate.services.registry.instance import Instance, check_label
     from quorate.services.registry.registration import Registration
     from quorate.services.registry.release import Release
     from quorate.services.registry.service import Service

@@ -7,11 +7,11 @@ import random
 
 import pytest
 
-from quorate.doors.http.display import show
 from quorate.kernel.errors import Conflict, OperationError, QueueFull, Refused, TooLarge
 from quorate.lab.campaigns import Fleet
 from quorate.lab.campaigns import cluster as simulated
 from quorate.server import Keyspace, Node, Placement
+from quorate.server.console.display import show
 from quorate.services import Drop, Job, Paused
 from quorate.services.objects import chunks, payloads
 from quorate.services.queues import queue as queues

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Any
 
+from quorate.common.instances import usable
 from quorate.resilience import Clock, deadline
 from quorate.services import Instance
 from quorate.services.registry.balancer import Balancer
-from quorate.services.registry.instance import usable
 
 
 class Pool(Clock):

@@ -10,10 +10,10 @@ from quorate.client.executor import Executor
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.origins import Origins
 from quorate.client.ranges.bundles import Bundler
-from quorate.client.ranges.indexes import Indexer
 from quorate.client.values import Key, check_limit, to_bytes, to_names
 from quorate.common.keys import prefix_end
 from quorate.common.limits import ARGUMENT_BYTES_MAX
+from quorate.common.range_indexes import Indexer
 from quorate.common.range_messages import (
     COMMAND,
     END,

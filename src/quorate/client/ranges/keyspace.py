@@ -12,10 +12,10 @@ from quorate.client.executor import Executor
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
 from quorate.client.ranges.feed import Committed, earliest
-from quorate.client.ranges.indexes import Term
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, Owner, RangeTransaction
 from quorate.client.values import Key, Value
+from quorate.common.range_indexes import Term
 from quorate.common.range_messages import SECOND_US, Commit, Describe, Get, Keys, RangeInfo, Row, Scan, Span
 from quorate.common.range_values import Plain
 from quorate.kernel import TimeSpan, parse_span

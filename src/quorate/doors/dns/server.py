@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from quorate.common.instances import InstanceList
 from quorate.doors.dns.messages import respond, trace_of
 from quorate.doors.dns.zone import NOERROR, NXDOMAIN, Zone
 from quorate.env import Address, Env, Tracer
-from quorate.services import Catalog
 
 CONNECTION_COUNT_MAX: Final = 32
 QUERY_S_MAX: Final = 5.0
@@ -19,7 +19,9 @@ QUERY_S_MAX: Final = 5.0
 class DNSServer:
     """The DNS port of one node."""
 
-    def __init__(self, env: Env, catalog: Catalog, tracer: Tracer | None = None, networks: Sequence[str] = ()) -> None:
+    def __init__(
+        self, env: Env, catalog: InstanceList, tracer: Tracer | None = None, networks: Sequence[str] = ()
+    ) -> None:
         self._networks = [ip_network(network) for network in networks]
         self.query_count = 0
         self._env, self._catalog, self._tracer = env, catalog, tracer

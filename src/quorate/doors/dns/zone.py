@@ -14,7 +14,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.services import Catalog, Instance
+from quorate.common.instances import Instance, InstanceList
 
 A, NS, SOA, TXT, AAAA, SRV, ANY = 1, 2, 6, 16, 28, 33, 255
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
@@ -55,7 +55,7 @@ class Records(NamedTuple):
 class Zone:
     """Builds records from a catalog, and keeps them until the catalog changes."""
 
-    def __init__(self, catalog: Catalog, host: str) -> None:
+    def __init__(self, catalog: InstanceList, host: str) -> None:
         self._catalog = catalog
         self._hosts = [] if ipaddress.ip_address(host).is_unspecified else [host]
         self._cache: dict[tuple[bytes, int], Records] = {}

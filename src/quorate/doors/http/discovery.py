@@ -5,8 +5,8 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
+from quorate.common.instances import Instance, InstanceList
 from quorate.doors.http.request import ENVOY_PATH, HttpRequest
-from quorate.services import Catalog, Instance
 
 PATHS: Final = ("/services", "/prometheus", ENVOY_PATH)
 _ASSIGNMENT: Final = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
@@ -17,7 +17,7 @@ class _DiscoveryRequest(msgspec.Struct):
     resource_names: list[str] = []
 
 
-def discover(catalog: Catalog, request: HttpRequest) -> tuple[int, object]:
+def discover(catalog: InstanceList, request: HttpRequest) -> tuple[int, object]:
     """Return status and content of the response."""
     if not catalog.loaded.is_set():
         # After an error, Envoy and Prometheus keep the instances that they know. After an empty list they do not.
@@ -42,7 +42,7 @@ def _target(service: str, instance: Instance) -> object:
     return {"targets": [instance.address], "labels": {f"__meta_quorate_{key}": text for key, text in labels.items()}}
 
 
-def _endpoints(catalog: Catalog, body: bytes) -> tuple[int, object]:
+def _endpoints(catalog: InstanceList, body: bytes) -> tuple[int, object]:
     try:
         names = dict.fromkeys(msgspec.json.decode(body, type=_DiscoveryRequest).resource_names)
         if len(names) > _NAME_COUNT_MAX:

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 import msgspec
 
+from quorate.common.instances import InstanceList
 from quorate.doors.access import Users
-from quorate.doors.http.application import TIMEOUT_S, Application
 from quorate.doors.http.discovery import PATHS, discover
 from quorate.doors.http.gate import admit
 from quorate.doors.http.health import probe
@@ -23,9 +23,9 @@ from quorate.doors.http.request import APPLICATION_PATH, DRILLS_PATH, HttpReques
 from quorate.env import Address, Env, Listener, Timer, Tracer
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
-from quorate.services import Catalog
 from quorate.store import NodeInfo
 
+APPLICATION_TIMEOUT_S: Final = 60
 _TEXT: Final = "text/plain; charset=utf-8"
 _JSON: Final = "application/json"
 _METRICS: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -63,6 +63,10 @@ class HttpConfig:
     reaches_data: bool = False
 
 
+class _Application(Protocol):
+    async def answer(self, request: HttpRequest, address: str, default_password: str) -> bytes | Refusal: ...
+
+
 class HttpServer:
     """The HTTP server of one node.
 
@@ -82,7 +86,7 @@ class HttpServer:
         config: HttpConfig | None = None,
         numbers: Callable[[], Mapping[str, int | float]] = dict,
         overview: Callable[[bool], Overview] | None = None,
-        catalog: Catalog | None = None,
+        catalog: InstanceList | None = None,
     ) -> None:
         self.env = env
         self.config = config or HttpConfig()
@@ -100,7 +104,7 @@ class HttpServer:
         self.request_count = 0
         self.refused_count = 0
         self.users: Users | None = None
-        self.application: Application | None = None
+        self.application: _Application | None = None
         # Requests of `application` in progress. An action continues if its client leaves.
         self.tasks: dict[asyncio.Task[None], None] = {}
 
@@ -242,11 +246,13 @@ class _Connection(asyncio.Protocol):
     def _address(self) -> str:
         return str(((self._transport and self._transport.get_extra_info("peername")) or "?")[0])
 
-    async def _serve(self, request: HttpRequest, address: str, application: Application) -> None:
+    async def _serve(self, request: HttpRequest, address: str, application: _Application) -> None:
         server, config = self._server, self._server.config
         if self._timer is not None and self._transport is not None:
             self._timer.cancel()
-            self._timer = server.env.clock.call_after(Duration(TIMEOUT_S * SECOND + config.timeout), self._abort)
+            self._timer = server.env.clock.call_after(
+                Duration(APPLICATION_TIMEOUT_S * SECOND + config.timeout), self._abort
+            )
         server.request_count += 1
         found = await application.answer(request, address, config.password if config.reaches_data else "")
         if self._transport is not None and not self._transport.is_closing():

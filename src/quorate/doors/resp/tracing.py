@@ -7,7 +7,7 @@ know it still executes the command.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.client import operation_name
+from quorate.common.key_positions import operation_name
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request
 from quorate.doors.resp.table import DOOR_COMMANDS, always, door_command

@@ -14,8 +14,9 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from quorate.client import Indexer, MoveStatus
 from quorate.common.keys import PAGES
+from quorate.common.range_indexes import Indexer
+from quorate.common.range_messages import MoveStatus
 from quorate.kernel.errors import Conflict, OperationError
 from quorate.protocols.transactions import RESERVED, STRING, Commit, Get, Keys, Row, Scan
 from quorate.server.ranges.gateway import Gateway

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
-from quorate.client import MoveStatus
+from quorate.common.range_messages import MoveStatus
 from quorate.kernel import marks
 from quorate.kernel.errors import from_code
 from quorate.server.moves.copier import INDEXED_ROW_COUNT, ROW_COUNT, Copier, Target

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.client import MoveStatus
+from quorate.common.range_messages import MoveStatus
 from quorate.kernel.errors import OperationError, Refused
 from quorate.server.moves.mover import Mover, Watchable, ask
 from quorate.server.part import KeyspacePart, PartContext

@@ -13,8 +13,8 @@ from functools import partial
 from itertools import count, pairwise
 from typing import Final
 
-from quorate.client import Indexer
 from quorate.common import limits as store_limits
+from quorate.common.range_indexes import Indexer
 from quorate.kernel import Malformed, marks
 from quorate.kernel.errors import (
     OUTAGE_CODES,

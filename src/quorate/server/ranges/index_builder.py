@@ -5,7 +5,7 @@ Each step is a transaction that compares the catalog and the cursor. So any node
 
 from typing import Final
 
-from quorate.client import Catalog, entry_of, entry_span
+from quorate.common.range_indexes import Catalog, entry_of, entry_span
 from quorate.protocols.transactions import CATALOG, RESERVED, STRING, Commit, Get, Keys, Scan
 from quorate.server.ranges.gateway import Gateway
 

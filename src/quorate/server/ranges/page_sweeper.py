@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 
-from quorate.client import Indexer
 from quorate.common.keys import GARBAGE_ROWS, PAGES
+from quorate.common.range_indexes import Indexer
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
 from quorate.protocols.transactions import RESERVED, STRING, Commit, Get, Keys, Row, Scan, Span

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.client import plain
+from quorate.common.reply import plain
 from quorate.server.sql.activity import OpenTransaction
 from quorate.sqlcore import messages
 from quorate.store import Command, Hold, commands, transaction

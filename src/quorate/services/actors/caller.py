@@ -7,12 +7,12 @@ from typing import Any, Final
 import msgspec
 
 from quorate.client import Database
+from quorate.common.instances import Instance
 from quorate.env import Address
 from quorate.kernel import hash_key
 from quorate.kernel.errors import IndefiniteError, Overloaded, Stale, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
 from quorate.services.actors.records import ActorBase, ActorClass, CallCycle, Reply, Request, callers
-from quorate.services.registry.instance import Instance
 from quorate.services.registry.service import service_of
 from quorate.services.rpc import Call, Channels, EnvClock, PortKey, RemoteError
 from quorate.services.telemetry import observe

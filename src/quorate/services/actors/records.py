@@ -9,9 +9,9 @@ from typing import Any, ClassVar, Final
 import msgspec
 
 from quorate.client import Database
+from quorate.common.instances import check_label
 from quorate.kernel.errors import DefiniteError, UsageError
 from quorate.payloads import UnknownFields
-from quorate.services.registry.instance import check_label
 from quorate.services.rpc import Interface
 from quorate.services.running import waiting_loop
 from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds

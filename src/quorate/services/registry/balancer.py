@@ -13,10 +13,10 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.common.instances import Instance
 from quorate.kernel.errors import BadPayload, Refused, Unreachable
 from quorate.placement import Node, Rendezvous
 from quorate.resilience import Clock, remaining
-from quorate.services.registry.instance import Instance
 from quorate.services.registry.meter import Meter
 from quorate.services.rpc import RemoteError
 

@@ -11,9 +11,9 @@ from typing import Final, TypeAlias
 import msgspec
 
 from quorate.client import Consistency, Executor, KeyChange
+from quorate.common.instances import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
 from quorate.common.keys import prefix_end
 from quorate.kernel.errors import QuorateError
-from quorate.services.registry.instance import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
 from quorate.services.registry.traffic import ReleaseState, divide, read_release
 from quorate.services.rpc import PortKey
 from quorate.services.running import RETRY_S

@@ -17,10 +17,10 @@ from typing import Any, Final, Self, TypedDict, Unpack
 import msgspec
 
 from quorate.client import Database, Held
+from quorate.common.instances import Health, Instance, check_label, prefix_of, read_instance
 from quorate.env import Address, restarted
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.services.registry.health import Check, Probe, health_check
-from quorate.services.registry.instance import Health, Instance, check_label, prefix_of, read_instance
 from quorate.services.rpc import Call, Interface, Protection, RPCServer
 from quorate.services.running import RETRY_S
 from quorate.services.sigterm import DelayedSigterm, repeat_sigterm

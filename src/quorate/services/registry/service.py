@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.client import Database
+from quorate.common.instances import Instance
 from quorate.env import Address, restarted
 from quorate.kernel.errors import ConnectionLost, Overloaded, Stopped, TimedOut, Unreachable, UsageError
 from quorate.resilience import Budget, Policy, Rejected, remaining
 from quorate.services.registry.balancer import Balancer, Target
 from quorate.services.registry.catalog import Catalog
-from quorate.services.registry.instance import Instance
 from quorate.services.registry.meter import Meter
 from quorate.services.rpc import NO_KEY, Call, Channels, EnvClock, Interface, PortKey
 from quorate.services.telemetry import observe

@@ -8,10 +8,10 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorate.doors.http.display import FULL_LENGTH, ROW_LENGTH, show
-from quorate.doors.http.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
-from quorate.doors.http.visitor import Visitor
 from quorate.kernel.errors import Refused, UsageError
+from quorate.server.console.display import FULL_LENGTH, ROW_LENGTH, show
+from quorate.server.console.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
+from quorate.server.console.visitor import Visitor
 from quorate.services import Queue, Run, workflow_counts, workflow_page, workflows
 
 _Index = Annotated[int, msgspec.Meta(ge=0)]

@@ -1,9 +1,10 @@
 """The record of an instance, and its key `quorate:service:{NAME}:ID`. Any client can write such a key."""
 
+import asyncio
 import ipaddress
 import re
 from collections.abc import Sequence
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, Protocol, TypeAlias
 
 import msgspec
 
@@ -42,6 +43,17 @@ class Instance(msgspec.Struct, frozen=True, kw_only=True):
     def address(self) -> str:
         """Host and port, as in a URL."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class InstanceList(Protocol):
+    """What the ports of a node read of the registry's `Catalog`."""
+
+    services: dict[str, dict[str, Instance]]
+    version: int
+    loaded: asyncio.Event
+
+    def usable(self, service: str) -> tuple[Instance, ...]:
+        """Return the instances that should get calls."""
 
 
 def check_label(text: str, what: str = "the name of a service") -> str:

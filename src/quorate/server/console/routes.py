@@ -4,7 +4,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.doors.http.visitor import Visitor
+from quorate.server.console.visitor import Visitor
 
 PAGE_COUNT: Final = 50
 WORKFLOW_QUEUES: Final = "workflow."

@@ -5,10 +5,10 @@ from typing import Annotated, Final
 
 import msgspec
 
-from quorate.doors.http.display import FULL_LENGTH, ROW_LENGTH, show
-from quorate.doors.http.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
-from quorate.doors.http.visitor import Visitor
 from quorate.kernel.errors import Refused
+from quorate.server.console.display import FULL_LENGTH, ROW_LENGTH, show
+from quorate.server.console.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
+from quorate.server.console.visitor import Visitor
 from quorate.services import NOT_RETURNED, Queue, stored_job, stored_jobs
 from quorate.store import queue_messages
 

@@ -3,8 +3,8 @@
 from typing import Final
 
 from quorate.client import Database, LocalExecutor
-from quorate.doors.http.routes import PAGE_COUNT, Action, View
-from quorate.doors.http.visitor import Visitor
+from quorate.server.console.routes import PAGE_COUNT, Action, View
+from quorate.server.console.visitor import Visitor
 from quorate.services import sql_activity
 
 

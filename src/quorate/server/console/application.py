@@ -10,17 +10,16 @@ from urllib.parse import parse_qsl
 import msgspec
 
 from quorate.doors.access import Users
-from quorate.doors.http.request import APPLICATION_PATH, HttpRequest, Refusal
-from quorate.doors.http.routes import Action, View
-from quorate.doors.http.visitor import Visitor, identify, refuse_other_sites
+from quorate.doors.http import APPLICATION_PATH, APPLICATION_TIMEOUT_S, HttpRequest, Refusal
 from quorate.env import Env
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, Denied, IndefiniteError, Overloaded, QuorateError, Refused, UsageError
+from quorate.server.console.routes import Action, View
+from quorate.server.console.visitor import Visitor, identify, refuse_other_sites
 from quorate.store import Backend
 
 log = logging.getLogger("quorate.http")
 
-TIMEOUT_S: Final = 60
 REQUEST_COUNT_MAX: Final = 16
 # Of one user. Each action is a record, so a flood would displace the history in the trail.
 ACTIONS_PER_MINUTE_MAX: Final = 120
@@ -30,7 +29,7 @@ _IN_DOUBT: Final = "the action may have happened, so look before you repeat it"
 
 @cache
 def _routes() -> dict[str, type[View] | type[Action]]:
-    from quorate.doors.http import job_views, run_views, sql_views  # slow to import, and most nodes never need them
+    from quorate.server.console import job_views, run_views, sql_views  # slow to import, and most nodes never need them
 
     return {**run_views.ROUTES, **job_views.ROUTES, **sql_views.ROUTES}
 
@@ -48,10 +47,10 @@ class Application:
         """Return JSON, or why the request has failed. For `default_password`, see `identify`."""
         is_action = request.method == "POST"
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(APPLICATION_TIMEOUT_S):
                 return refuse_other_sites(request) or await self._answer(request, address, default_password)
         except (TimeoutError, IndefiniteError) as cause:
-            reason = str(cause) or f"no answer within {TIMEOUT_S} s"
+            reason = str(cause) or f"no answer within {APPLICATION_TIMEOUT_S} s"
             return Refusal(504, f"{reason}; {_IN_DOUBT}" if is_action else reason)
         except QuorateError as cause:
             return Refusal(next((status for kind, status in _STATUSES if isinstance(cause, kind)), 503), str(cause))

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorate.client import Consistency, Database, LocalExecutor
 from quorate.doors.access import Login, Users
-from quorate.doors.http.request import HttpRequest, Refusal
+from quorate.doors.http import HttpRequest, Refusal
 from quorate.env import Env
 from quorate.kernel.errors import Denied, from_code
 from quorate.store import Backend, CommandError, access, find, queue_messages
