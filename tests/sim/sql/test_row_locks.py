@@ -13,7 +13,7 @@ import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
 from quorate.kernel import marks, seconds
 from quorate.sim import World
-from quorate.sql.databases.errors import SerializationFailure
+from quorate.sql import IntegrityError, SerializationFailure
 from quorate.sqlcore import messages
 from quorate.store import Answer, ReplyError
 from tests.searches import search, sized
@@ -200,7 +200,7 @@ LOSSES = {
     "locked row": (LOCK, ADD(1), SerializationFailure),
     "same lock": (LOCK, LOCK, SerializationFailure),
     "unique value": (*(f"UPDATE t SET name = 'a' WHERE id = {row}" for row in (1, 2)), SerializationFailure),
-    "parent": ("INSERT INTO child VALUES (1, 1)", "DELETE FROM t WHERE id = 1", sqlite3.IntegrityError),
+    "parent": ("INSERT INTO child VALUES (1, 1)", "DELETE FROM t WHERE id = 1", IntegrityError),
     "table of a branch": ("CREATE INDEX by_t ON child (t)", "INSERT INTO child VALUES (1, 1)", SerializationFailure),
 }
 
