@@ -2,6 +2,7 @@
 PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.ready
+DEMO_STAMP := .venv/.demo-ready
 # Tests start hundreds of processes; without cached bytecode each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
 # pip would compile these too, and on one core. Like pip, the set-up ignores files that do not compile.
@@ -11,17 +12,34 @@ NEVER_IMPORTED := site-packages/.*(/tests/|ray/(rllib|data|serve|train|tune|llm)
 
 setup: $(STAMP)
 
-$(STAMP): requirements.lock pyproject.toml
+$(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "quorate needs python3 >= 3.11"; exit 1; }
-	@test -x $(BIN)/python || $(PYTHON) -m venv .venv
+	@$(PYTHON) -m venv .venv
+
+$(STAMP): requirements.lock pyproject.toml | $(BIN)/python
 	@echo "Installing the locked dependencies (once, about a minute) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.lock
 	@$(BIN)/python -m compileall -qq -j0 -x '$(NEVER_IMPORTED)' .venv/lib/python3* || true
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
-	@touch $(STAMP)
+	@touch $(STAMP) $(DEMO_STAMP)
 
-demo: $(STAMP)
-	@$(BIN)/quorate lab trial
+# The core, the extra `demo`, the build backend, and all that they require. A test keeps the list exact.
+DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim django django-stubs-ext django-tasks editables \
+  google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
+  pathspec pluggy pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
+  sortedcontainers sqlparse tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
+  xxhash
+
+$(DEMO_STAMP): requirements.lock pyproject.toml | $(BIN)/python
+	@echo "Installing the locked dependencies of the demo (once) ..."
+	@awk -F== '/^[a-z]/ { wanted = index(" $(DEMO_PACKAGES) ", " " $$1 " ") } wanted' requirements.lock > .venv/demo.lock
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r .venv/demo.lock
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@touch $(DEMO_STAMP)
+
+# With the planted bug: make demo BUG=1
+demo: $(DEMO_STAMP)
+	@$(BIN)/quorate demo $(if $(filter-out 0,$(BUG)),--bug)
 
 test: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real

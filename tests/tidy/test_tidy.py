@@ -19,6 +19,7 @@ IMPORTED_BY_MODULE = (
         "kernel.deprecation",
         "kernel.errors",
         "kernel.exports",
+        "lab.demo.run",
         "runtime.encryption",
         "services.methods",
         "services.sql_activity",

@@ -17,6 +17,7 @@ from quorate.version import __version__
 
 _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     "up": ("Run a cluster on this machine, and print how to reach it.", "cluster:up"),
+    "demo": ("Run a Django shop under faults, and check its books.", "demo:demo"),
     "sql": ("Run SQL, or import, export or mirror a database.", "sql:sql"),
     "worker": ("Run the jobs, workflows and schedules of an application.", "worker:worker"),
     "queues": ("Show the jobs in the queues, and retry dead letters.", "queues:queues"),

@@ -34,6 +34,7 @@ COMMANDS: Final = {
     "check": _CHECKER,
     "explore": _CHECKER,
     "prove": _CHECKER,
+    "demo": _CHECKER,
     "trust check": _CHECKER,
     "trial": _CHECKER,
     "league": _CHECKER,

@@ -4,6 +4,7 @@ processes   server processes on this machine, their clocks, and the links betwee
 systems     what a trial starts, asks and stops: Quorate and foreign systems, one file each
 load        operations, workers, the recorded history, and its statistics
 trials      `quorate lab trial`: a real cluster under load and faults
+demo        `quorate demo`: a Django shop under buyers and faults
 bench       `quorate lab bench`: real clusters in comparison
 histories   `quorate lab check`: files of histories, and all checkers by name
 campaigns   `quorate lab sim`: many seeds of a simulated cluster

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from rich.console import Console, Group
+from rich.padding import Padding
 from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
@@ -34,13 +35,14 @@ def print_schedule(console: Console, options: TrialOptions, system: str, planned
         console.print("  no faults", highlight=False)
 
 
-def print_card(console: Console, result: TrialResult) -> None:
+def print_card(console: Console, result: TrialResult, title: str = "") -> None:
     """Print the result card of a trial."""
     body = Group(
         *_strip_lines(result), Text(), _outage_table(result), Text(), _facts(result), Text(), *_verdict_lines(result)
     )
     colour = _COLOURS[result.verdict]
-    console.print(Panel(body, title=Text(f"trial of {result.system}, seed {result.options.seed}"), border_style=colour))
+    title = title or f"trial of {result.system}, seed {result.options.seed}"
+    console.print(Panel(body, title=Text(title), border_style=colour))
     console.print(f"report   {result.report}", highlight=False, soft_wrap=True)
     console.print(f"history  {result.history}", highlight=False, soft_wrap=True)
 
@@ -132,10 +134,10 @@ def _leader_words(result: TrialResult) -> str:
     return " → ".join(shown) or "unknown"
 
 
-def _verdict_lines(result: TrialResult) -> list[Text]:
-    lines = [
+def _verdict_lines(result: TrialResult) -> list[Text | Padding]:
+    lines: list[Text | Padding] = [
         Text(f"{'verdict':>10}  {result.verdict.upper()}", style=f"bold {_COLOURS[result.verdict]}"),
-        Text(f"{'':>10}  {result.reason} (checked in {result.judge_ns / SECOND:.2f} s)"),
+        Padding.indent(Text(f"{result.reason} (checked in {result.judge_ns / SECOND:.2f} s)"), 12),
     ]
     if result.verdict != "invalid":
         return lines

@@ -17,6 +17,8 @@ const isUpdate = (c) => c[F] !== "read";
 
 function words(c) {
   const out = c[OUTCOME] === 2 ? " ?" : c[OUTCOME] === 1 ? " ✗" : "";
+  if (c[F] === "order") return `order ${c[VALUE][0]}: ${c[VALUE][1]} ${D.keys[c[KEY]]}${out || ` → ${c[RESULT]} left`}`;
+  if (c[F] === "read" && D.texts.read) return `${D.texts.read}${c[RESULT] ? " from the cache" : out}`;
   if (c[F] === "read") return c[OUTCOME] === 0 ? `read → ${c[RESULT] === null ? "nothing" : c[RESULT]}` : `read${out}`;
   if (c[F] === "write") return `write ${c[VALUE]}${out}`;
   if (c[F] === "cas") return `cas ${c[VALUE][0]} → ${c[VALUE][1]}${c[OUTCOME] === 0 ? (c[RESULT] ? " ✓" : " refused") : out}`;
@@ -335,8 +337,9 @@ function showFailing() {
 }
 
 function fillTexts() {
-  $("title").textContent = `Trial of ${D.system}`;
-  $("subtitle").textContent = `${D.nodes} node${D.nodes > 1 ? "s" : ""} · ${D.workers} clients · ${count(D.rate)} operations/s at most · ${D.duration_us / 1e6} s of load · seed ${D.seed}`;
+  $("title").textContent = D.texts.title ?? `Trial of ${D.system}`;
+  if (D.texts.footer) document.querySelector("footer").textContent = D.texts.footer;
+  $("subtitle").textContent = D.texts.subtitle ?? `${D.nodes} node${D.nodes > 1 ? "s" : ""} · ${D.workers} clients · ${count(D.rate)} operations/s at most · ${D.duration_us / 1e6} s of load · seed ${D.seed}`;
   $("verdict").textContent = D.verdict; $("verdict").classList.add(D.verdict);
   $("reason").textContent = D.finding ? "" : D.reason;
   const served = D.availability.filter((a) => a !== null), worst = Math.max(0, ...D.outages.map((o) => o.gap_ms));
@@ -351,7 +354,7 @@ function fillTexts() {
   ];
   for (const [big, small] of tiles) { const t = make("div", undefined, "tile"); t.append(make("b", big), make("span", small)); $("tiles").append(t); }
   const legend = [["read", "read"], ["update", "write, cas or increment"], ["refused", "cas refused: value differs"], ["fail", "fail: did not happen"], ["info", "info: may have happened"], ["fault", "fault"]];
-  for (const [name, text] of legend) { const s = make("span"), i = make("i"); i.style.background = `var(--${name})`; s.append(i, text); $("legend").append(s); }
+  for (const [name, text] of legend) if (D.texts[name] !== "") { const s = make("span"), i = make("i"); i.style.background = `var(--${name})`; s.append(i, D.texts[name] ?? text); $("legend").append(s); }
 }
 
 function table(id, heads, rows) {
@@ -380,7 +383,7 @@ function fillTables() {
 function fillFinding() {
   if (!D.finding) return;
   const box = $("finding"), list = make("ol");
-  box.hidden = false; $("failing").hidden = false;
+  box.hidden = false; $("failing").hidden = !D.finding.rows.length;
   for (const row of D.finding.rows) {
     if (row.call !== null) witness.set(row.call, row.blame);
     const item = make("li", row.text, row.blame ? "blame" : "");
@@ -388,7 +391,7 @@ function fillFinding() {
     item.addEventListener("click", showFailing);
     list.append(item);
   }
-  box.append(make("h2", `Not linearizable: key ${D.finding.key}`), make("p", D.finding.explanation), list);
+  box.append(make("h2", D.texts.finding ?? `Not linearizable: key ${D.finding.key}`), make("p", D.finding.explanation), list);
   if (D.finding.states.length) box.append(make("p", `Possible values just before the wrong answer: ${D.finding.states.join(", ")}`));
 }
 

@@ -14,17 +14,18 @@ from quorate.lab.trials.partition_act import DESIGNS, ActResult, SideFacts
 _OUTCOME_NUMBERS = {"ok": 0, "fail": 1, "info": 2, "open": 2}
 
 
-def write_report(result: TrialResult) -> None:
+def write_report(result: TrialResult, texts: dict[str, str] | None = None) -> None:
     """Write the page to `result.report`. Complexity: O(operations)."""
-    result.report.write_text(render_report(result), encoding="utf-8")
+    result.report.write_text(render_report(result, texts), encoding="utf-8")
 
 
-def render_report(result: TrialResult) -> str:
-    """Return the page as HTML."""
+def render_report(result: TrialResult, texts: dict[str, str] | None = None) -> str:
+    """Return the page as HTML. `texts` replace its title, subtitle, footer, legend and the heading of the finding."""
+    texts = texts or {}
     parts = {name: _read(name) for name in ("page.html", "page.css", "page.js")}
     # "</script>" in the data would end the script element, so "<" is escaped.
-    data = msgspec.json.encode(report_data(result)).decode().replace("<", "\\u003c")
-    title = f"Trial of {result.system}, seed {result.options.seed}: {result.verdict}"
+    data = msgspec.json.encode(report_data(result) | {"texts": texts}).decode().replace("<", "\\u003c")
+    title = texts.get("title", f"Trial of {result.system}, seed {result.options.seed}") + f": {result.verdict}"
     return (
         parts["page.html"]
         .replace("{{title}}", html.escape(title))

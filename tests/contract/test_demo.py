@@ -1,0 +1,22 @@
+"""The whole demo, as a user runs it."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.soak, pytest.mark.real]
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "words"),
+    [([], 0, "acknowledged orders exist"), (["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000")],
+)
+def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, options, status, words):
+    command = [sys.executable, "-m", "quorate", "demo", *options]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
+    assert result.returncode == status, result.stdout + result.stderr
+    report = (tmp_path / "demo/report.html").read_text()
+    for text in (words, "kill-web", "kill-worker", "lose-disk", "cut-links", "kill-leader"):
+        assert text in report
+    assert "demo --serve" in result.stdout
