@@ -36,7 +36,7 @@ FAILURES = [
     SystemExit(1),
     DiskError("broken"),
 ]
-CHECKERS = ["check", "explore", "prove", "trust check", "trial", "league", "maelstrom-run"]
+CHECKERS = ["demo", "check", "explore", "prove", "trust check", "trial", "league", "maelstrom-run"]
 
 
 @pytest.fixture
