@@ -8,13 +8,13 @@ from quorate.kernel import milliseconds
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.sim import World, make_env
 from quorate.store import Command
-from quorate.store.state import machine
+from quorate.store.state import core
 
 
 @pytest.mark.parametrize(("member_count", "is_replaced"), [(50, True), (200, False)])
 def test_peers_wait_for_a_leader_that_has_begun_a_costly_command(monkeypatch, member_count, is_replaced):
-    monkeypatch.setattr(machine, "EXPENSIVE_ELEMENT_COUNT", 10)
-    monkeypatch.setattr(machine, "SLOW_ELEMENT_COUNT", 100)
+    monkeypatch.setattr(core, "EXPENSIVE_ELEMENT_COUNT", 10)
+    monkeypatch.setattr(core, "SLOW_ELEMENT_COUNT", 100)
 
     def terms():
         return {server.node.first.machine.term for server in cluster.live().values()}

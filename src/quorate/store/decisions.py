@@ -9,7 +9,7 @@ Invariants  A gateway sends the decision of an id at most once. A record is remo
             keyspaces in ranges (`decided_until`).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -18,9 +18,7 @@ from quorate.common.reply import OK, Reply, ReplyError, SimpleString
 from quorate.kernel import RequestKey
 from quorate.protocols.transactions import born_at
 from quorate.store.state.evicted_sessions import may_begin
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 FORMAT: Final = 3
 DECIDE: Final = b"QUORATE.DECIDE"
@@ -84,12 +82,12 @@ def voted_at(command: Command) -> int:
     return max((part.time for part in _PREPARED.decode(command.args[1])), default=0)
 
 
-def decided_until(store: "KeyValueStore") -> int:
+def decided_until(store: Store) -> int:
     """Return the time at which the ranges have exactly the joint commits that this group has applied."""
     return _clock(store, "")
 
 
-def run(store: "KeyValueStore", command: Command) -> Reply:
+def run(store: Store, command: Command) -> Reply:
     """Run one of `COMMANDS`. Only nodes can send them."""
     name, *args = command.args
     if name == DECIDE:
@@ -104,7 +102,7 @@ def run(store: "KeyValueStore", command: Command) -> Reply:
     return OK
 
 
-def _decide(store: "KeyValueStore", command: Command) -> Reply:
+def _decide(store: Store, command: Command) -> Reply:
     parts = _PREPARED.decode(command.args[1])
     if any(born_at(part.id) <= _clock(store, part.keyspace) for part in parts):
         return TOO_LATE
@@ -129,7 +127,7 @@ def _decide(store: "KeyValueStore", command: Command) -> Reply:
     return [*decided, command.args[2], replies]
 
 
-def _are_new(store: "KeyValueStore", keys: list[RequestKey]) -> bool:
+def _are_new(store: Store, keys: list[RequestKey]) -> bool:
     """Return whether each of the requests would be executed if they came one by one, in any order."""
     sessions = store.sessions
     return len({key.client for key in keys}) == len(keys) and all(
@@ -138,7 +136,7 @@ def _are_new(store: "KeyValueStore", keys: list[RequestKey]) -> bool:
     )
 
 
-def _outcome(store: "KeyValueStore", keyspace: str, transaction: bytes) -> Reply:
+def _outcome(store: Store, keyspace: str, transaction: bytes) -> Reply:
     refused = _clock(store, keyspace)
     record = store.system_space.value(RECORD_PREFIX + transaction, bytes)
     if not record and born_at(transaction) > refused:
@@ -146,9 +144,9 @@ def _outcome(store: "KeyValueStore", keyspace: str, transaction: bytes) -> Reply
     return [int(record or 0), refused]
 
 
-def _clock(store: "KeyValueStore", keyspace: str) -> int:
+def _clock(store: Store, keyspace: str) -> int:
     return int(store.system_space.value(CLOCK_PREFIX + keyspace.encode(), bytes) or 0)
 
 
-def _set_clock(store: "KeyValueStore", keyspace: str, time: int) -> None:
+def _set_clock(store: Store, keyspace: str, time: int) -> None:
     store.system_space.put(CLOCK_PREFIX + keyspace.encode(), b"%d" % time)

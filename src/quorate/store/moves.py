@@ -13,7 +13,7 @@ Invariants  Only a record with a higher (epoch, step) replaces another, so a lat
 from collections.abc import Iterator
 from enum import IntEnum
 from itertools import islice, pairwise
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -24,9 +24,7 @@ from quorate.common.limits import ORDERED
 from quorate.common.reply import OK, CommandError, Reply, ReplyError
 from quorate.store.command import CommandSpec, keys_of
 from quorate.store.state.ordered_keys import DELETED, walk_all
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 FORMAT: Final = 3
 RECORD: Final = b"QUORATE.MOVERECORD"
@@ -112,7 +110,7 @@ def is_refusal(reply: object) -> bool:
 class Moves:
     """The records of one store, by the name of the keyspace."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self.records: dict[str, Move] = {}
         # Those that refuse commands.
@@ -142,7 +140,7 @@ class Moves:
 
     def require_here(self, db: int, key: bytes) -> None:
         """Raise CommandError if a transaction must not compare the version of a key here."""
-        if any(move.covers(db, key) for move in self.closed):
+        if self.closed and any(move.covers(db, key) for move in self.closed):
             raise CommandError(REFUSAL.code, REFUSAL.text)
 
     def hides(self, db: int, key: bytes) -> bool:
@@ -161,14 +159,6 @@ class Moves:
 
     def run(self, args: list[bytes]) -> Reply:
         """Run one of `COMMANDS`. Only nodes can send them."""
-        store, reply = self._store, self._run(args)
-        store.revision += store.is_changed
-        store.is_changed = False
-        if store.eviction.is_on:
-            store.eviction.end_command()
-        return reply
-
-    def _run(self, args: list[bytes]) -> Reply:
         name = args[1].decode()
         old, records = self.records.get(name), dict(self.records)
         if args[0] == CLEAN:

@@ -293,7 +293,7 @@ class _Store(KeyValueStore):
 
     def close(self) -> None:
         """Free the values now. The garbage collector does not see their size, and may leave these cycles for long."""
-        if self.interpreter is not None:
+        if isinstance(self.interpreter, Host):
             _SPARE_HOSTS.append(self.interpreter)
         vars(self.pages).clear()
         vars(self).clear()

@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorate.common.reply import ReplyError, printable
-from quorate.store.access import Guard
 from quorate.store.access.scopes import opened
 from quorate.store.command import COMMANDS, Where, keys_of
 from quorate.store.lua.host import sha1_hex
@@ -33,16 +32,12 @@ class DeclaredKeys:
     """Limits a script to its KEYS, and to commands that can be repeated."""
 
     def __init__(self, keyspace: str, args: list[bytes]) -> None:
-        self._keyspace = keyspace
+        self.keyspace = keyspace
         self._keys = frozenset(keys_of(COMMANDS[args[0]], args))
-
-    def adapt(self, guard: Guard) -> Guard:
-        """Return the permissions of a user in the store of the gateway, where the keyspace is database 0."""
-        return guard._replace(areas=[a._replace(db=0, is_raft=True) for a in guard.areas if a.name == self._keyspace])
 
     def refusal(self, args: list[bytes]) -> ReplyError | None:
         """Return why the script cannot make a call."""
-        spec, place = COMMANDS.get(args[0]), f"a script in keyspace {self._keyspace} (ranges)"
+        spec, place = COMMANDS.get(args[0]), f"a script in keyspace {self.keyspace} (ranges)"
         if args[0] in _CALLS_OF_PORT or (spec is not None and not spec.accepts(len(args))):
             return None
         keys = keys_of(spec, args) if spec is not None and Where.RANGES in spec.works_in else []

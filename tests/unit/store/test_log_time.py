@@ -59,7 +59,7 @@ def test_an_entry_without_a_stamp_a_late_batch_and_a_small_step_back_change_noth
 
 
 def test_keys_from_before_a_wrong_step_keep_their_date_and_version(monkeypatch):
-    monkeypatch.setattr("quorate.store.state.log_time.SWEEP_KEY_COUNT", 2)
+    monkeypatch.setattr("quorate.store.state.expiry_index.SWEEP_KEY_COUNT", 2)
     log = Log()
     for db in (0, 3):
         log.at(NOW, *(f"SET k{number} v PXAT {NOW + 2 * YEAR}" for number in range(5)), "SET plain v", db=db)
@@ -147,7 +147,7 @@ def test_a_state_of_format_2_recovers_in_format_3(way):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_with_any_stamps_a_restart_changes_nothing_and_no_key_returns(seed, monkeypatch):
-    monkeypatch.setattr("quorate.store.state.log_time.SWEEP_KEY_COUNT", 3)
+    monkeypatch.setattr("quorate.store.state.expiry_index.SWEEP_KEY_COUNT", 3)
     rng, steady, restarted, absent = random.Random(seed), Log(), Log(), set()
     now, error, flag = NOW, 0, 0
     for number in range(60):

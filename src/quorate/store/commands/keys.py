@@ -217,23 +217,7 @@ def _object(space: Space, args: list[bytes]) -> Reply:
         return None
     if word == b"ENCODING":
         return encoding_of(entry.value)
-    return 1 if word == b"REFCOUNT" else _use_of(space, args[2], wants_frequency=word == b"FREQ")
-
-
-def _use_of(space: Space, key: bytes, *, wants_frequency: bool) -> int:
-    """Return the frequency of a key or its idle seconds. They are tracked only in a database with a limit."""
-    ledger, now_ms = space.ledger, space.store.horizon_ms
-    if wants_frequency != (ledger is not None and ledger.order == "lfu"):
-        if wants_frequency:
-            raise CommandError("ERR", "An LFU maxmemory policy is not selected, access frequency not tracked.")
-        raise CommandError("ERR", "An LFU maxmemory policy is selected, idle time not tracked.")
-    record = None if ledger is None else ledger.record_of(key)
-    if record is None:
-        return 0
-    if wants_frequency:
-        return record.frequency_at(now_ms)
-    is_just_read = space.store.is_querying and (space.db, key) in space.store.eviction.unreported
-    return 0 if is_just_read else (now_ms - record.used_ms) // 1_000
+    return 1 if word == b"REFCOUNT" else space.store.eviction.use_of(space.db, args[2], wants_frequency=word == b"FREQ")
 
 
 _OBJECT_HELP = (

@@ -10,8 +10,8 @@ from quorate.common.reply import Reply
 from quorate.datatypes.values import KINDS
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import SCAN_COUNT_MAX, ScanOptions
-from quorate.store.state.ordered_keys import DELETED, is_expired, keys_in_order, walk
-from quorate.store.state.scan_cursors import PAGE_COUNT_MAX, Plan, cursor_of, separator
+from quorate.store.state.ordered_keys import DELETED, cursor_of, is_expired, keys_in_order, walk
+from quorate.store.state.scan_cursors import PAGE_COUNT_MAX, Plan, separator
 from quorate.store.state.space import Space
 
 command = family("keyspace", Where.ORDERED)

@@ -30,7 +30,7 @@ _FLAGS: Final = (b"", b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster",
 def _interpreter(space: Space) -> Host:
     store = space.store
     kind = exact.ExactEngine if store.format >= exact.FORMAT else Engine if store.format >= 3 else Interpreter
-    if store.interpreter is None or type(store.interpreter) is not kind:
+    if not isinstance(store.interpreter, Host) or type(store.interpreter) is not kind:
         store.interpreter = kind(store)
     return store.interpreter
 
@@ -96,7 +96,7 @@ def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Repl
         _load(space, source, keeps=not is_readonly)
     script, flags = _compile(space, source, keeps=b"SHA" in args[0] or not is_readonly)
     if not is_readonly:
-        space.store.eviction.admit_script(space, flags if source.startswith(b"#!") else None)
+        space.store.eviction.admit_script(space.db, flags if source.startswith(b"#!") else None)
     calls = Calls(space, guard, is_readonly=is_readonly or b"no-writes" in flags)
     with Undo(space.store):
         return _interpreter(space).run(script, args[3 : 3 + key_count], args[3 + key_count :], calls)

@@ -8,7 +8,7 @@ An absent key has version 0. For WATCH, which must also notice that a key was cr
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.common.commands import (
     TRANSACTIONS,
@@ -25,12 +25,8 @@ from quorate.store.command import Where, command, find, keys_of, known_name
 from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.commands.strings import check_put
 from quorate.store.commands.tenures import fenced, is_held
-from quorate.store.state.space import Space
+from quorate.store.state.space import Space, Store
 from quorate.store.state.undo import Undo
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
-
 
 _REFUSED_COUNT_MAX: Final = 4
 _SKIPPED: Final = ReplyError("TOOLARGE", "not executed, because several earlier commands were too large")
@@ -101,8 +97,7 @@ def run_transaction(space: Space, body: TransactionBody) -> Reply:
     for watch in body.watches:
         if not 0 <= watch.db < len(store.spaces):
             raise CommandError("ERR", "DB index is out of range")
-        if store.moves.closed:
-            store.moves.require_here(watch.db, watch.key)
+        store.moves.require_here(watch.db, watch.key)
         if not is_unchanged(watch, store.spaces[watch.db]):
             return NIL_ARRAY
     store.admit()
@@ -112,7 +107,7 @@ def run_transaction(space: Space, body: TransactionBody) -> Reply:
     return _run_together(store, body.commands, is_atomic=body.is_atomic)
 
 
-def _run_together(store: "KeyValueStore", commands: Sequence[Command], *, is_atomic: bool) -> list[Reply]:
+def _run_together(store: Store, commands: Sequence[Command], *, is_atomic: bool) -> list[Reply]:
     """Run the commands of a transaction and return their replies.
 
     Raises:

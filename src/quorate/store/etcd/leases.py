@@ -13,7 +13,8 @@ from quorate.store.etcd import messages as m
 from quorate.store.etcd.auth import Rights
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.etcd.history import History, Span
-from quorate.store.state.space import LeaseName, Space
+from quorate.store.state.core import LeaseName
+from quorate.store.state.space import Space
 
 # A lease ends in one step, and a new leader reads all leases in one step.
 KEY_COUNT_MAX: Final = 5_000

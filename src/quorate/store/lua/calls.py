@@ -41,7 +41,10 @@ class Calls:
 
     def __init__(self, space: Space, guard: "Guard | None", *, is_readonly: bool) -> None:
         self._declared = declared = space.store.declared_keys
-        self._guard = declared.adapt(guard) if declared and guard else guard
+        if declared and guard:  # in the store of a gateway, the keyspace is database 0
+            areas = [one._replace(db=0, is_raft=True) for one in guard.areas if one.name == declared.keyspace]
+            guard = guard._replace(areas=areas)
+        self._guard = guard
         self._store = space.store
         self._db = space.db
         self._is_readonly = is_readonly

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from functools import partial
 from hashlib import sha1
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.common.limits import CAPACITY_CODES
 from quorate.common.reply import CommandError, Reply, ReplyError, printable
@@ -14,9 +14,7 @@ from quorate.store.lua.calls import Calls, error_of, from_reply, to_reply
 from quorate.store.lua.libraries import ScriptError, library_functions, text
 from quorate.store.moves import is_refusal
 from quorate.store.random_stream import Stream
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 log = logging.getLogger("quorate.scripts")
 
@@ -52,7 +50,7 @@ class Host(ABC):
     # The same for a script that does not enter the replicated cache.
     compile_unkept: Callable[[bytes], Any]
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._functions: dict[bytes, Callable[..., Any]] = {
             **library_functions(self._spend),
@@ -70,7 +68,7 @@ class Host(ABC):
         self._protocol = 2
         self._random: Stream | None = None
 
-    def attach(self, store: "KeyValueStore") -> None:
+    def attach(self, store: Store) -> None:
         """Work for another store from now on, and keep the compiled scripts."""
         self._store, store.interpreter = store, self
 

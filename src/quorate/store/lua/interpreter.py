@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from importlib.resources import files
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from lupa import lua51
 
@@ -17,9 +17,7 @@ from quorate.common.reply import CommandError, Reply
 from quorate.store.lua.host import ARGUMENT_ERRORS, STEPS_PER_ELEMENT, Host, refusal_of, syntax_refusal
 from quorate.store.lua.libraries import NULL, ScriptError, check_depth
 from quorate.store.lua.metering import metered
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 _SANDBOX: Final = files(__package__).joinpath("sandbox.lua").read_bytes()
 _PATTERNS: Final = files(__package__).joinpath("patterns.lua").read_bytes()
@@ -48,7 +46,7 @@ def _refuse_attribute(*_: object) -> None:
 class Interpreter(Host):
     """Compiles and runs scripts. No result and no cost depends on the scripts that it ran before."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         super().__init__(store)
         self._functions |= {b"steps": self._spend_steps, b"overflow": self._overflow}
         self._lua = lua51.LuaRuntime(

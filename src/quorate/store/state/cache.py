@@ -58,5 +58,5 @@ class Cache:
             space, key = self._spaces[cell[0]], cell[1:]
             if key not in space.dirty and not space.is_frozen(key):
                 space.table.pop(key, None)
-                if space is space.store.pages:
+                if space.db == space.store.pages.db:
                     self._leaves.names.pop(key, None)

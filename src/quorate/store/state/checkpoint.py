@@ -13,7 +13,7 @@ import asyncio
 from collections import Counter
 from copy import deepcopy
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.datatypes.values import due_of
 from quorate.kernel import LogIndex, errors
@@ -22,11 +22,7 @@ from quorate.store.runs import Runs
 from quorate.store.state.checkpoint_format import Meta, decode_meta, encode_meta, pack_reply, unpack_reply
 from quorate.store.state.expiry_index import EXPIRY_PREFIX, cell_of, row_of
 from quorate.store.state.footprint import decoded_bytes
-from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
-    from quorate.store.state.space import Space
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space, Store
 
 # Maximum keys or encoded bytes of a slice, about a millisecond of work. A collection is never split.
 SLICE_KEY_COUNT: Final = 500
@@ -36,7 +32,7 @@ SLICE_BYTES: Final = 128 * 1024
 _LOOKUP_ROW_COUNT: Final = 20
 
 
-def _freeze(store: "KeyValueStore") -> Meta:
+def _freeze(store: Store) -> Meta:
     """Set the changed keys aside; return the current metadata, with replies not packed yet."""
     assert not store.slices.is_active, "no command is half done"
     for space in store.all_spaces:
@@ -53,7 +49,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
         store.applied_term,
         store.revision,
         store.time_ms,
-        store.key_counts(),
+        [space.count for space in store.spaces],
         store.sessions.dump(),
         store.host_bytes,
         dict(store.removals),
@@ -65,7 +61,7 @@ def _freeze(store: "KeyValueStore") -> Meta:
     )
 
 
-async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
+async def _encode(space: Space, changes: dict[bytes, bytes | None]) -> None:
     """Encode all frozen keys of a database and add them to `changes`.
 
     Awaits once per slice, not once per key, because there may be a million keys.
@@ -90,7 +86,7 @@ async def _encode(space: "Space", changes: dict[bytes, bytes | None]) -> None:
         await asyncio.sleep(0)
 
 
-def _erasures(store: "KeyValueStore") -> list[Erasure]:
+def _erasures(store: Store) -> list[Erasure]:
     """Return the stored rows that flushes have removed: keys, and their rows in the expiry index."""
     erasures: list[Erasure] = []
     row_count = sum(space.stored_expiring_count for space in store.spaces)
@@ -121,12 +117,12 @@ def _is_flushed_row(flushed: dict[int, Flushed], row: bytes) -> bool:
     return db in flushed and flushed[db].covers(key)
 
 
-def _note_stored(store: "KeyValueStore", meta: Meta) -> None:
+def _note_stored(store: Store, meta: Meta) -> None:
     for space, count, classes in zip(store.spaces, meta.key_counts, meta.key_classes or (), strict=False):
         space.stored_count, space.stored_expiring_count = count, classes[0]
 
 
-async def _thaw(space: "Space") -> None:
+async def _thaw(space: Space) -> None:
     """Release the frozen state after a successful checkpoint."""
     while space.encoded:
         _thaw_slice(space)
@@ -136,7 +132,7 @@ async def _thaw(space: "Space") -> None:
     space.fresh, space.runs = list(space.dirty), Runs()
 
 
-def _thaw_slice(space: "Space") -> None:
+def _thaw_slice(space: Space) -> None:
     cache, encoded, dirty, table = space.store.cache, space.encoded, space.dirty, space.table
     is_same_table, admits = table is space.frozen_table, cache.admits
     for _ in range(min(SLICE_KEY_COUNT, len(encoded))):
@@ -150,13 +146,13 @@ def _thaw_slice(space: "Space") -> None:
     cache.trim()
 
 
-def _drop_frozen(space: "Space") -> None:
+def _drop_frozen(space: Space) -> None:
     if space.frozen_table is not space.table:
         space.store.waste.append(space.frozen_table)
     space.frozen, space.frozen_table, space.frozen_expiries, space.frozen_bytes = None, {}, {}, 0
 
 
-def _unfreeze(space: "Space") -> None:
+def _unfreeze(space: Space) -> None:
     """Mark the frozen keys as changed again after a failed checkpoint."""
     if space.table is space.frozen_table:
         for key in [*space.encoded, *(space.frozen or ())]:
@@ -168,7 +164,7 @@ def _unfreeze(space: "Space") -> None:
     _drop_frozen(space)
 
 
-async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
+async def write_checkpoint(store: Store) -> LogIndex:
     """Make the current state durable; see `KeyValueStore.checkpoint`."""
     meta = _freeze(store)
     changes: dict[bytes, bytes | None] = {}
@@ -199,7 +195,7 @@ async def write_checkpoint(store: "KeyValueStore") -> LogIndex:
     return LogIndex(meta.applied_index)
 
 
-def read_checkpoint(store: "KeyValueStore") -> None:
+def read_checkpoint(store: Store) -> None:
     """Load the last checkpoint into a new store.
 
     Complexity: O(sessions); keys are read on demand. Before format 3 also O(keys with an expiry or of services).
@@ -233,7 +229,7 @@ def read_checkpoint(store: "KeyValueStore") -> None:
     store.eviction.load(meta.eviction)
 
 
-def _count_classes(store: "KeyValueStore") -> list[tuple[int, int, int]]:
+def _count_classes(store: Store) -> list[tuple[int, int, int]]:
     """Return `Meta.key_classes` of the stored keys."""
     expiring_counts = Counter(row[9] for row, _ in store.base.scan(EXPIRY_PREFIX, None))
     classes = []

@@ -8,11 +8,10 @@ could be applied twice only if it is retried both an hour and about a million se
 """
 
 import struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zlib import crc32
 
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 BUCKET_COUNT: Final = 8_192
 BUCKET_CLIENT_COUNT: Final = 128
@@ -25,11 +24,11 @@ def _key_of(client: int) -> bytes:
     return b"evicted:%d" % (crc32(b"%d" % client) % BUCKET_COUNT)
 
 
-def _now_s(store: "KeyValueStore") -> int:
+def _now_s(store: Store) -> int:
     return min(store.time_ms // 1_000, (1 << 32) - 1)
 
 
-def note_evicted(store: "KeyValueStore", client: int) -> None:
+def note_evicted(store: Store, client: int) -> None:
     """Record that the session of a client was evicted."""
     if store.format < 3:
         return
@@ -40,7 +39,7 @@ def note_evicted(store: "KeyValueStore", client: int) -> None:
     store.revision += 1
 
 
-def may_begin(store: "KeyValueStore", client: int) -> bool:
+def may_begin(store: Store, client: int) -> bool:
     """Return whether request 1 of a client without a session is new."""
     if store.format < 3:
         return False

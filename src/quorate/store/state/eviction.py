@@ -30,11 +30,10 @@ from quorate.store.state.eviction_settings import (
     setting_of,
 )
 from quorate.store.state.ordered_keys import keys_in_order
-from quorate.store.state.space import SERVICE_PREFIX, Space
+from quorate.store.state.space import SERVICE_PREFIX, Space, Store
 
 if TYPE_CHECKING:
     from quorate.common.commands import Command
-    from quorate.store.state.machine import KeyValueStore
 
 UNREPORTED_COUNT_MAX: Final = 20_000
 """Keys whose reads a node remembers until it reports them. Reads of further keys are not counted."""
@@ -48,7 +47,7 @@ _INSPECTING: Final = frozenset(
 class Eviction:
     """The limits of the databases of one store."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self.state = EvictionState()
         # Whether any database has a limit. If not, the store calls nothing here.
@@ -72,8 +71,9 @@ class Eviction:
 
     def _attach(self, db: int, usage: Usage | None) -> None:
         space = self._store.spaces[db]
-        space.ledger = None if usage is None else Ledger(space, usage)
-        self.ledgers = {one.db: one.ledger for one in self._store.spaces if one.ledger is not None}
+        ledger = space.ledger = None if usage is None else Ledger(space, usage)
+        ledgers = sorted({**self.ledgers, db: ledger}.items())
+        self.ledgers = {number: one for number, one in ledgers if one is not None}
         self.state.usages = {number: ledger.usage for number, ledger in self.ledgers.items()}
         self.is_on = bool(self.ledgers)
 
@@ -94,7 +94,7 @@ class Eviction:
         finally:
             self._depth -= 1
             self._checks_script = checked_script
-        ledger = space.ledger
+        ledger = self.ledgers.get(space.db)
         if ledger is not None and ledger.counts_reads and spec.name not in _INSPECTING:
             if spec.is_readonly:
                 self._note_reads(ledger, keys_of(spec, args))
@@ -134,16 +134,31 @@ class Eviction:
                 if spec and spec.accepts(len(command.args)) and self.lacks_memory(spec, command.db, command.args):
                     raise CommandError(OUT_OF_MEMORY.code, OUT_OF_MEMORY.text)
 
-    def admit_script(self, space: Space, flags: list[bytes] | None) -> None:
+    def admit_script(self, db: int, flags: list[bytes] | None) -> None:
         """Begin a script that may write; `flags` is None if it has no first line with `#!`.
 
         Raises:
             CommandError: the database is full, and the script has flags, but none that allows it to run.
         """
         self._checks_script = self.is_on and flags is None
-        is_full = space.ledger is not None and space.ledger.is_full
+        is_full = db in self.ledgers and self.ledgers[db].is_full
         if is_full and flags is not None and b"allow-oom" not in flags and b"no-writes" not in flags:
             raise CommandError(OUT_OF_MEMORY.code, OUT_OF_MEMORY.text)
+
+    def use_of(self, db: int, key: bytes, *, wants_frequency: bool) -> int:
+        """Return the frequency of a key or its idle seconds. They are tracked only in a database with a limit."""
+        ledger, now_ms = self.ledgers.get(db), self._store.horizon_ms
+        if wants_frequency != (ledger is not None and ledger.order == "lfu"):
+            if wants_frequency:
+                raise CommandError("ERR", "An LFU maxmemory policy is not selected, access frequency not tracked.")
+            raise CommandError("ERR", "An LFU maxmemory policy is selected, idle time not tracked.")
+        record = None if ledger is None else ledger.record_of(key)
+        if record is None:
+            return 0
+        if wants_frequency:
+            return record.frequency_at(now_ms)
+        is_just_read = self._store.is_querying and (db, key) in self.unreported
+        return 0 if is_just_read else (now_ms - record.used_ms) // 1_000
 
     def end_command(self) -> None:
         """Count what the outermost command has changed, and make room for it."""

@@ -9,17 +9,20 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from quorate.store.state.space import SERVICE_PREFIX, Flushed
+from quorate.store.state.log_time import TIME_MS_MAX, Sweep
+from quorate.store.state.ordered_keys import keys_in_order
+from quorate.store.state.space import SERVICE_PREFIX, Flushed, Space, Store
 
 if TYPE_CHECKING:
     from quorate.storage import Base
-    from quorate.store.state.space import Space
 
 EXPIRY_PREFIX: Final = b"\xff"
 WINDOW_ROW_COUNT: Final = 256
 """Rows that are read from the base at once."""
 SKIP_COUNT_MAX: Final = 2_000
 """Outdated cells that `next_ms` passes in one call."""
+SWEEP_KEY_COUNT: Final = 1_000
+"""Keys that a sweep visits per entry."""
 
 _HEAD: Final = struct.Struct(">cQB")
 
@@ -145,7 +148,36 @@ class Expiries:
             heapify(self.heap)
 
 
-def _may_have_current_rows(space: "Space") -> bool:
+def _may_have_current_rows(space: Space) -> bool:
     if space.hidden is Flushed.NOTHING:
         return space.expiring_count > 0
     return space.hidden is Flushed.EXCEPT_SERVICES and space.service_expiring_count > 0
+
+
+def continue_sweep(store: Store) -> None:
+    """Visit the next keys of the oldest sweep of log time. Complexity: O(`SWEEP_KEY_COUNT`) lookups."""
+    sweep, left_count = store.log_time.sweeps[0], SWEEP_KEY_COUNT
+    for space in store.spaces[sweep.db :]:
+        keys = list(islice(keys_in_order(space, sweep.key), left_count)) if space.expiring_count else []
+        for key in keys:
+            if space.expiry_of(key):
+                _shift(space, key, sweep)
+        left_count -= len(keys)
+        if not left_count:
+            sweep.key = keys[-1] + b"\0"
+            return
+        sweep.db, sweep.key = space.db + 1, b""
+    del store.log_time.sweeps[0]
+
+
+def _shift(space: Space, key: bytes, sweep: Sweep) -> None:
+    """Move the expiry of a key if the sweep covers it. No client has changed it, so it keeps its version."""
+    entry = space.find(key)
+    assert entry is not None, "a sweep visits only live keys"
+    if entry.version <= sweep.revision or entry.expires_ms in sweep.dates:
+        if space.frozen is not None and key in space.frozen:
+            space.encode_frozen(key)
+        expires_ms = min(max(1, entry.expires_ms + sweep.shift_ms), TIME_MS_MAX)
+        space.move_expiry(key, entry.expires_ms, expires_ms)
+        entry.expires_ms = expires_ms
+        space.mark_dirty(key)

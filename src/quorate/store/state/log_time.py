@@ -8,16 +8,9 @@ written before the clock went wrong.
 All of this depends only on the log, and applies from format 3. The reasons are in decision 0035.
 """
 
-from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
-
-from quorate.store.state.ordered_keys import keys_in_order
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
-    from quorate.store.state.space import Space
 
 PROVISIONAL: Final = 1 << 62
 """A flag in a stamp: the leader's clock has jumped ahead, and the stamp continues the time before that jump."""
@@ -26,8 +19,6 @@ SET_BACK: Final = 1 << 61
 STAMP_MS_MASK: Final = SET_BACK - 1
 STEP_MS_MIN: Final = 2_000
 """Trusted clocks may differ by this much. After a smaller step back, log time waits."""
-SWEEP_KEY_COUNT: Final = 1_000
-"""Keys that a sweep visits per entry."""
 
 # An idle leader still writes entries, so that a gap between two stamps can be told from a step of the clock.
 _IDLE_MS_MAX: Final = 3_600_000
@@ -36,7 +27,7 @@ _PROVISIONAL_IDLE_MS_MAX: Final = 250
 _RETURN_FACTOR: Final = 1_000
 _STEP_COUNT_MAX: Final = 16
 _DATE_COUNT_MAX: Final = 10_000
-_TIME_MS_MAX: Final = (1 << 63) - 1
+TIME_MS_MAX: Final = (1 << 63) - 1
 
 
 class Leap(msgspec.Struct, array_like=True):
@@ -94,7 +85,7 @@ class LogTime(msgspec.Struct, array_like=True):
 
     def to_date(self, time_ms: int) -> int:
         """Convert log time to ms since 1970."""
-        return min(max(0, time_ms - self.offset_ms), _TIME_MS_MAX)
+        return min(max(0, time_ms - self.offset_ms), TIME_MS_MAX)
 
     def to_elapsed(self, time_ms: int) -> int:
         """Convert log time to the time of queues, which have followed the stamps until format 3."""
@@ -181,32 +172,3 @@ class LogTime(msgspec.Struct, array_like=True):
 def _covers(gap_ms: int, step_ms: int) -> bool:
     """Return whether a gap is large enough to be the reverse of a step; a wrong clock also drifts."""
     return 10 * gap_ms >= 9 * step_ms
-
-
-def continue_sweep(store: "KeyValueStore") -> None:
-    """Visit the next keys of the oldest sweep. Complexity: O(`SWEEP_KEY_COUNT`) lookups."""
-    sweep, left_count = store.log_time.sweeps[0], SWEEP_KEY_COUNT
-    for space in store.spaces[sweep.db :]:
-        keys = list(islice(keys_in_order(space, sweep.key), left_count)) if space.expiring_count else []
-        for key in keys:
-            if space.expiry_of(key):
-                _shift(space, key, sweep)
-        left_count -= len(keys)
-        if not left_count:
-            sweep.key = keys[-1] + b"\0"
-            return
-        sweep.db, sweep.key = space.db + 1, b""
-    del store.log_time.sweeps[0]
-
-
-def _shift(space: "Space", key: bytes, sweep: Sweep) -> None:
-    """Move the expiry of a key if the sweep covers it. No client has changed it, so it keeps its version."""
-    entry = space.find(key)
-    assert entry is not None, "a sweep visits only live keys"
-    if entry.version <= sweep.revision or entry.expires_ms in sweep.dates:
-        if space.frozen is not None and key in space.frozen:
-            space.encode_frozen(key)
-        expires_ms = min(max(1, entry.expires_ms + sweep.shift_ms), _TIME_MS_MAX)
-        space.move_expiry(key, entry.expires_ms, expires_ms)
-        entry.expires_ms = expires_ms
-        space.mark_dirty(key)

@@ -7,15 +7,13 @@ Source      Schneider 1990 (state machine approach); replies are worded as in Re
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from quorate.common.backend import Change
 from quorate.common.commands import Command, needs_format
 from quorate.common.limits import (
     ARGUMENT,
-    CREATED_BYTES_PER_ELEMENT,
     LARGE_BYTES,
     LOOKED_UP,
     ORDERED,
@@ -36,27 +34,23 @@ from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.store import decisions, moves
 from quorate.store.command import COMMANDS
-from quorate.store.random_stream import Stream
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
+from quorate.store.state.core import StoreCore
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
 from quorate.store.state.eviction import Eviction
 from quorate.store.state.eviction_settings import EVICTION_COMMANDS
-from quorate.store.state.expiry_index import Expiries
-from quorate.store.state.log_time import STAMP_MS_MASK, LogTime, continue_sweep
-from quorate.store.state.ordered_keys import Cursors
+from quorate.store.state.expiry_index import Expiries, continue_sweep
+from quorate.store.state.log_time import STAMP_MS_MASK
+from quorate.store.state.ordered_keys import Cursors, keep_plan
 from quorate.store.state.page_space import PageSpace
-from quorate.store.state.removals import Removals
-from quorate.store.state.scan_cursors import KEEP_PLAN, Plans, keep_plan
+from quorate.store.state.scan_cursors import KEEP_PLAN, Plans
 from quorate.store.state.sessions import Sessions
-from quorate.store.state.slices import NeedsSlicesError, Slices, too_expensive
-from quorate.store.state.space import LeaseName, Space
+from quorate.store.state.slices import NeedsSlicesError, Slices
+from quorate.store.state.space import Space
 
 if TYPE_CHECKING:
     from quorate.storage import Base
-    from quorate.store.lua.host import Host
-    from quorate.store.range_scripts import DeclaredKeys
-    from quorate.store.state.undo import Undo
 
 log = logging.getLogger("quorate.store")
 
@@ -69,15 +63,10 @@ RAISE_FORMAT: Final = b"QUORATE.FORMAT"
 
 # Cost after which `apply` returns early, between two commands, to yield to the event loop: a few milliseconds.
 SLICE_ELEMENT_COUNT: Final = 20_000
-# Cheaper commands are never refused because of other commands.
-EXPENSIVE_ELEMENT_COUNT: Final = 5_000
-EXPENSIVE_CREATED_BYTES: Final = 16_384
-# In a collection whose pages are not cached, this cost takes some tenths of a second.
-SLOW_ELEMENT_COUNT: Final = 50_000
 TIDY_KEY_COUNT: Final = 20_000
 
 
-class KeyValueStore:
+class KeyValueStore(StoreCore[Space]):
     """Databases over a base; see the module docstring.
 
     Example:
@@ -86,6 +75,14 @@ class KeyValueStore:
         >>> store.apply(LogIndex(1), 1000, [Command(0, [b"SET", b"k", b"v"]), Command(0, [b"GET", b"k"])])
         [SimpleString(text='OK'), b'v']
     """
+
+    slices: Slices
+    expiries: Expiries
+    pages: PageSpace
+    cache: Cache
+    cursors: Cursors
+    eviction: Eviction
+    moves: moves.Moves
 
     def __init__(self, base: "Base", limits: Limits | None = None) -> None:
         """Load the last checkpoint, if there is one.
@@ -97,96 +94,22 @@ class KeyValueStore:
         Raises:
             StorageError: the checkpoint cannot be read.
         """
-        self.limits = limits or Limits()
-        assert 0 < self.limits.database_count < 255, (
-            "a database fits into a byte, 254 marks pages and 255 the expiry index"
-        )
-        # Called for every change, if set; must not access the store.
-        self.on_change: Callable[[Change], None] | None = None
-        # Called with channel and message when a script publishes; the same rule applies.
-        self.on_publish: Callable[[bytes, bytes], object] | None = None
-        # Called with a keyspace and the time of its latest joint commit.
-        self.on_decided: Callable[[str, int], None] = lambda _keyspace, _time: None
-        # Called when `moves` may have changed; the same rule applies.
-        self.on_move: Callable[[], None] = lambda: None
-        # Called with the name of a tenure that has changed; the same rule applies.
-        self.on_tenure: Callable[[bytes], None] = lambda _name: None
-        # Called before a command does work that may take as long as an election timeout; the same rule applies.
-        self.on_slow: Callable[[], None] = lambda: None
-        # Called when `slices` has a command; the same rule applies. The host or `proceed` runs it.
-        self.on_long: Callable[[], None] = lambda: None
-        # Created for the first script.
-        self.interpreter: Host | None = None
-        # In ranges, what the current script may use.
-        self.declared_keys: DeclaredKeys | None = None
-        # Set while a transaction or script runs whose changes may have to be undone.
-        self.undo: Undo | None = None
-        # Called with the format when it may have risen, before any command uses it.
-        self.on_format: Callable[[int], None] = lambda _number: None
-        # Called when the reply to a query should wait until a command has gone through the log.
-        self.on_query_write: Callable[[Command], None] = lambda _command: None
-        self._initial_format = FORMAT
-        self._query_draw_count = 0
+        super().__init__(limits)
         self._begin(base)
 
     def _begin(self, base: "Base") -> None:
-        self.base = base
-        # Decides which commands exist and what they do; see `server/formats.py`.
-        self.format = self._initial_format
-        self.applied_index = LogIndex(0)
-        # Term of the entry at `applied_index`; the host keeps it current.
-        self.applied_term = 0
-        # Incremented by each command that changes something.
-        self.revision = 0
-        # Log time in ms. It counts from 1970 until a clock is corrected; `log_time` converts it.
-        self.time_ms = 0
-        self.log_time = LogTime()
-        # The leader's wall clock in the entry being applied. It may decrease. Not valid in queries.
-        self.stamp_ms = 0
-        # Keys that expire by this time are invisible: log time, or in a query the later of log time and wall clock.
-        self.horizon_ms = 0
-        self.is_querying = False
-        # Name and arguments of the current command.
-        self.args: list[bytes] = []
-        # The command that was passed to `proceed` or `query`.
-        self._outermost: Command | None = None
+        super()._begin(base)
         self.slices = Slices(self)
-        # Whether the command being applied has changed something.
-        self.is_changed = False
-        # Cost of the current command / of all commands since the caller last reset it.
-        self.command_element_count = self.element_count = 0
-        # What the current command has passed to `spend_created`.
-        self._created_bytes = 0
-        # Cost of the commands since the last checkpoint, which a restart repeats.
-        self.applied_element_count = 0
-        # Cost of the expensive commands of the current entry.
-        self._entry_element_count = 0
-        self._is_admitted = False
-        # The cost at which `proceed` returns.
-        self._stop_count = 0
         self.spaces = [Space(self, db) for db in range(self.limits.database_count)]
         self.expiries = Expiries(self.spaces, base)
-        # Whether the last removal of expired keys stopped at its limit.
-        self.is_expiry_behind = False
-        # Whether keys were removed since the last freeze, so that a checkpoint frees disk space.
-        self.has_removals = False
         self.pages = PageSpace(self)
         self.all_spaces = [*self.spaces, self.pages]
         self.cache = Cache(self.all_spaces, self.pages.leaves, self.limits.cache_bytes_max)
-        # Flushed tables, which `tidy` frees step by step.
-        self.waste: list[dict[bytes, Any]] = []
         self.sessions = Sessions(self.limits.session_count_max, on_evict=partial(note_evicted, self))
-        self.removals = Removals()
-        # Lease → its length in ms (0: released) and index of its last renewal, since the host last took them. The host
-        # measures the leases.
-        self.renewals: dict[LeaseName, tuple[int, int]] = {}
         self.cursors = Cursors()
         self.plans = Plans(lambda key: self.system_space.value(key, bytes), self.limits.group_count)
         self.eviction = Eviction(self)
         self.moves = moves.Moves(self)
-        # Opaque data of the host, stored with the checkpoint.
-        self.host_bytes = b""
-        self._draw_count = 0
         read_checkpoint(self)
         self.pages.open()
         self.moves.open()
@@ -267,7 +190,7 @@ class KeyValueStore:
                     else:
                         reply = self.run(command) if command.key is None else self._run_once(command, command.key)
                 except NeedsSlicesError:
-                    self.revision, self.is_changed = self.revision + self.is_changed, False  # keys may have expired
+                    self._count_revision()  # keys may have expired
                     self.slices.begin_write(partial(self._run_and_expire, command))
                     break
                 replies.append(reply)
@@ -277,10 +200,6 @@ class KeyValueStore:
         self.applied_element_count += self.element_count - start_count
         self.cache.trim()
         return replies
-
-    def end_slice(self) -> None:
-        """Make `proceed` return after the current command."""
-        self._stop_count = -1
 
     def _run_and_expire(self, command: Command) -> Reply:
         cell_count = len(self.expiries.heap)
@@ -391,11 +310,14 @@ class KeyValueStore:
         is_system = command.db == self.limits.system_database and bool(command.args)
         if is_system and command.args[0] in decisions.COMMANDS and self.format >= decisions.FORMAT:
             reply = decisions.run(self, command)
-            self.revision += self.is_changed
-            self.is_changed = False
+            self._count_revision()
             return reply
         if is_system and command.args[0] in moves.COMMANDS and self.format >= moves.FORMAT:
-            return self.moves.run(command.args)
+            reply = self.moves.run(command.args)
+            self._count_revision()
+            if self.eviction.is_on:
+                self.eviction.end_command()
+            return reply
         if is_system and command.args[0] in EVICTION_COMMANDS:
             return self.eviction.run(command.args)
         if command.db != self.limits.system_database or command.args[:1] != [RAISE_FORMAT]:
@@ -409,70 +331,6 @@ class KeyValueStore:
             self.revision, self.is_changed = self.revision + 1, False
         self.format = max(self.format, number)
         return OK
-
-    def reset_cost(self) -> None:
-        """Begin a command or transaction that is passed to `run`. `proceed` does the same without a call."""
-        self.command_element_count = self._created_bytes = 0
-        self._is_admitted = False
-
-    def spend(self, element_count: int) -> None:
-        """Add the cost of a step before executing it. For commands that may process many elements.
-
-        Raises:
-            CommandError: the total cost of the command or transaction is too high; or see `admit`.
-        """
-        count = self.command_element_count + element_count
-        if self.slices.is_running:
-            self.slices.spend(element_count, count)
-        elif count > self.limits.command_element_count_max:
-            self.slices.offer(self._outermost)
-            raise too_expensive(self, count, self.limits.command_element_count_max)
-        elif count > EXPENSIVE_ELEMENT_COUNT:
-            if not self.is_querying:
-                self.admit()
-                self._entry_element_count += element_count
-            if count > SLOW_ELEMENT_COUNT >= self.command_element_count:
-                self.on_slow()
-        self.command_element_count = count
-        self.element_count += element_count
-
-    def spend_since_2(self, element_count: int) -> None:
-        """Like `spend`, for a cost that format 1 does not have. A query is not replicated, so it always pays."""
-        if element_count and (self.format >= 2 or self.is_querying):
-            self.spend(element_count)
-
-    def spend_created(self, size_bytes: int) -> None:
-        """Count bytes before storing them by copying or padding. Copies share memory only until the next checkpoint.
-
-        Raises:
-            CommandError: the command or transaction creates too many bytes; or see `admit`.
-        """
-        if size_bytes <= 0 or self.format < 2:
-            return
-        total_bytes, limit = self._created_bytes + size_bytes, self.limits.created_bytes_max
-        if total_bytes > limit:
-            raise CommandError(
-                "TOOLARGE", f"command or transaction would copy {total_bytes} bytes, the limit is {limit}; split it"
-            )
-        if total_bytes > EXPENSIVE_CREATED_BYTES:
-            self.admit()
-            self._entry_element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
-        self._created_bytes = total_bytes
-        self.element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
-
-    def admit(self) -> None:
-        """Allow the current command to be expensive. A transaction is admitted once for all its commands.
-
-        Raises:
-            CommandError: the expensive commands of this entry have already reached their limit.
-        """
-        is_spent = self._entry_element_count > self.limits.entry_element_count_max
-        if is_spent and not (self._is_admitted or self.slices.is_running):
-            self.slices.offer(self._outermost)
-            raise CommandError(
-                "OVERLOADED", "too many expensive commands at once; this one was not executed, try again"
-            )
-        self._is_admitted = True
 
     async def checkpoint(self) -> LogIndex:
         """Write all changes since the last checkpoint to the base; return the index that the checkpoint covers.
@@ -530,31 +388,6 @@ class KeyValueStore:
         """Return whether log time needs a TICK with this stamp, although no key is due."""
         return self.format >= 3 and self.log_time.needs_entry(stamp, self.time_ms)
 
-    @property
-    def read_revision(self) -> int:
-        """The revision at which a key that is not found was absent."""
-        return self.revision
-
-    @property
-    def is_paging(self) -> bool:
-        """Whether large collections are moved to pages."""
-        return self.format >= 3 and self.limits.pages is not None
-
-    @property
-    def date_ms(self) -> int:
-        """Log time as ms since 1970. It decreases when a clock that was ahead is corrected."""
-        return self.log_time.to_date(self.time_ms)
-
-    @property
-    def elapsed_ms(self) -> int:
-        """A time for measuring delays, which includes downtime. Before format 3 it may decrease. Not for queries."""
-        return self.stamp_ms if self.log_time.inherited_ms is None else self.log_time.to_elapsed(self.time_ms)
-
-    @property
-    def system_space(self) -> Space:
-        """The database of the cluster's own data; the last one if there is no such database."""
-        return self.spaces[-1 if self.limits.system_database is None else self.limits.system_database]
-
     def unstored(self) -> tuple[int, int]:
         """Return the number of keys whose change no checkpoint has stored yet, and their heap in bytes."""
         key_count = size_bytes = 0
@@ -573,14 +406,6 @@ class KeyValueStore:
         """Number of keys of clients."""
         return sum(space.count for space in self.spaces if space.db != self.limits.system_database)
 
-    def stream(self) -> Stream:
-        """Return a random stream: in `apply` the same on every replica, in queries a new one each time."""
-        if self.is_querying:
-            self._query_draw_count += 1
-            return Stream(self.revision, self._query_draw_count, 1)
-        self._draw_count += 1
-        return Stream(self.revision, self.applied_index, self._draw_count)
-
     def _remove_due(self, count_max: int) -> None:
         """Remove expired keys in the order of their expiry times, up to a limit."""
         for _ in range(count_max):
@@ -593,6 +418,7 @@ class KeyValueStore:
             # Accessing an expired key removes it.
             found = self.spaces[db].find(key)
             assert found is None, "an expired key is not found"
-        if self.is_changed:
-            self.is_changed = False
-            self.revision += 1
+        self._count_revision()
+
+    def _count_revision(self) -> None:
+        self.revision, self.is_changed = self.revision + self.is_changed, False

@@ -4,19 +4,18 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.common.commands import Command
 from quorate.common.keys import prefix_end
 from quorate.common.limits import LOOKED_UP
 from quorate.common.reply import NeedsLogError
 from quorate.datatypes.values import due_of
 from quorate.store.random_stream import Stream
-from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.scan_cursors import PAGE_COUNT_MAX, Plan
+from quorate.store.state.space import SERVICE_END, SERVICE_PREFIX, Flushed, Space, Store
 
 DELETED: Final = -1
 """Takes the place of an expiry time in the results of `walk`."""
@@ -142,7 +141,7 @@ def walk_all(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[by
             start, count = position, min(2 * count, _STEP_KEY_COUNT_MAX)
 
 
-def is_expired(store: "KeyValueStore", expires_ms: int) -> bool:
+def is_expired(store: Store, expires_ms: int) -> bool:
     """Return whether a key with this expiry time is invisible; raise NeedsLogError if only the wall clock says so."""
     if not 0 < expires_ms <= store.horizon_ms:
         return False
@@ -289,3 +288,20 @@ class Cursors:
 def fingerprint(key: bytes) -> int:
     """Return a 48-bit checksum, never 0, that fits the integers of every client."""
     return (xxh3_64_intdigest(key) >> 16) | 1
+
+
+def cursor_of(store: Store, plan: Plan, page: int) -> int:
+    """Return the cursor for a page of a plan, and see that the plan is stored."""
+    plan_id, args = store.plans.name(plan, is_local=store.is_querying)
+    if args and store.is_querying:
+        store.on_query_write(Command(store.system_space.db, args))
+    elif args:
+        keep_plan(store, args)
+    return plan_id * PAGE_COUNT_MAX + page
+
+
+def keep_plan(store: Store, args: list[bytes]) -> None:
+    """Apply `KEEP_PLAN`. The revision stays the same, because no data of a client changes."""
+    was_changed = store.is_changed
+    store.system_space.put(*store.plans.changed_row(args))
+    store.is_changed = was_changed

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -32,10 +32,7 @@ from quorate.kernel import errors
 from quorate.store.runs import RUN_COUNT
 from quorate.store.state.open_leaves import OpenLeaves
 from quorate.store.state.ordered_keys import live_keys
-from quorate.store.state.space import Space
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Space, Store
 
 PAGE_DB: Final = 0xFE
 PAGE: Final = b"p"
@@ -69,7 +66,7 @@ def owner_row(file: PageFile) -> bytes:
 class PageSpace(Space):
     """A database like the others for checkpoints and the cache. Commands and observers do not see it."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         super().__init__(store, PAGE_DB)
         self.limits: PageLimits = store.limits.pages or PageLimits()
         # Heads are in entries, which the garbage collector does not see; it could never free a cycle through them.

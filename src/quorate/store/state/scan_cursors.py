@@ -15,15 +15,10 @@ their size is bounded. A plan that is no longer among the newest of its row is s
 from collections import OrderedDict
 from collections.abc import Callable
 from os.path import commonprefix
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from xxhash import xxh3_64_intdigest
-
-from quorate.common.commands import Command
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
 
 KEEP_PLAN: Final = b"QUORATE.PLAN"
 """With an id and an encoded plan, in the system database: stores the plan. Clients do not see this command."""
@@ -112,21 +107,8 @@ class Plans:
                 self._recent.popitem(last=False)
         return plan_id, [KEEP_PLAN, b"%d" % plan_id, data]
 
-
-def cursor_of(store: "KeyValueStore", plan: Plan, page: int) -> int:
-    """Return the cursor for a page of a plan, and see that the plan is stored."""
-    plan_id, args = store.plans.name(plan, is_local=store.is_querying)
-    if args and store.is_querying:
-        store.on_query_write(Command(store.system_space.db, args))
-    elif args:
-        keep_plan(store, args)
-    return plan_id * PAGE_COUNT_MAX + page
-
-
-def keep_plan(store: "KeyValueStore", args: list[bytes]) -> None:
-    """Apply `KEEP_PLAN`. The revision stays the same, because no data of a client changes."""
-    plan_id, plan = int(args[1]), _PLANS.decode(args[2])
-    older = [pair for pair in store.plans.row(plan_id).items() if pair[0] != plan_id]
-    row, was_changed = dict([(plan_id, plan), *older[: _ROW_PLAN_COUNT - 1]]), store.is_changed
-    store.system_space.put(row_key(plan_id), msgspec.msgpack.encode(row))
-    store.is_changed = was_changed
+    def changed_row(self, args: list[bytes]) -> tuple[bytes, bytes]:
+        """Return the key and the new value of the row that `KEEP_PLAN` writes."""
+        plan_id, plan = int(args[1]), _PLANS.decode(args[2])
+        older = [pair for pair in self.row(plan_id).items() if pair[0] != plan_id]
+        return row_key(plan_id), msgspec.msgpack.encode(dict([(plan_id, plan), *older[: _ROW_PLAN_COUNT - 1]]))

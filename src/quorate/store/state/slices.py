@@ -14,14 +14,15 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.common.commands import Command, transaction_body
-from quorate.common.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED, remedy_for
-from quorate.common.reply import CommandError, NeedsLog, Reply
+from quorate.common.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED
+from quorate.common.reply import NeedsLog, Reply
 from quorate.kernel import marks
+from quorate.store.state.core import too_expensive
+from quorate.store.state.space import Store
 
 if TYPE_CHECKING:
     from greenlet import greenlet
 
-    from quorate.store.state.machine import KeyValueStore
 
 T = TypeVar("T")
 
@@ -42,19 +43,10 @@ def _is_own(name: bytes) -> bool:
     return name.startswith(b"QUORATE.") and name != b"QUORATE.XREAD"  # that one is XREAD with BLOCK
 
 
-def too_expensive(store: "KeyValueStore", element_count: int, limit: int) -> CommandError:
-    """Return the error for the current command."""
-    return CommandError(
-        "TOOLARGE",
-        f"command too expensive: costs at least {element_count}, the limit is {limit} "
-        f"(reading an element costs 1, a lookup 2, sorting 8); {remedy_for(store.args, store.format)}",
-    )
-
-
 class Slices:
     """The long command of a store, if it has one."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         # Whether a long command has begun and not ended / whether one of its slices is running now.
         self.is_active = self.is_running = False

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from enum import IntEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
@@ -28,16 +28,12 @@ from quorate.datatypes.values import (
     value_bytes,
 )
 from quorate.store.runs import RUN_COUNT, Runs
+from quorate.store.state.core import StoreCore
 from quorate.store.state.footprint import CHANGED_KEY_BYTES, OVERHEADS, changed_collection_bytes, decoded_bytes
 
-if TYPE_CHECKING:
-    from quorate.store.state.eviction_ledger import Ledger
-    from quorate.store.state.machine import KeyValueStore
-
-
 T = TypeVar("T")
-LeaseName: TypeAlias = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
-"""The lease of a tenure, by its name and holder; or one of the etcd port, by its id."""
+Store: TypeAlias = StoreCore["Space"]
+"""A store, as its commands and parts see it."""
 
 
 SERVICE_PREFIX: Final = b"quorate:"
@@ -72,6 +68,12 @@ class WrongTypeError(CommandError):
         super().__init__(WRONG_TYPE.code, WRONG_TYPE.text)
 
 
+class _Ledger(Protocol):
+    changed: dict[bytes, None]
+
+    def note_flush(self) -> None: ...
+
+
 class Space:
     """The keys of one database.
 
@@ -80,7 +82,7 @@ class Space:
     every key in `old_expiries` is in `dirty`.
     """
 
-    def __init__(self, store: "KeyValueStore", db: int) -> None:
+    def __init__(self, store: Store, db: int) -> None:
         self.store = store
         self.slices = store.slices
         self.db = db
@@ -108,7 +110,7 @@ class Space:
         self.frozen_table: dict[bytes, Entry[Value] | None] = {}
         self.encoded: dict[bytes, bytes | None] = {}
         # Set while the database has a `maxmemory`.
-        self.ledger: Ledger | None = None
+        self.ledger: _Ledger | None = None
         # `old_expiries` and `dirty_bytes` of that checkpoint.
         self.frozen_expiries: dict[bytes, int] = {}
         self.frozen_bytes = 0

@@ -8,16 +8,15 @@ replica.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 
 class Undo:
     """A block whose changes are undone if it raises. Observers see them only at its end. Blocks may be nested."""
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         self.steps: list[Callable[[], object]] = []
         # Identities of the streams and heads whose outline is among the steps.
         self.streams: set[int] = set()

@@ -5,7 +5,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from quorate.common.limits import SCRIPT_COUNT_MAX
 from quorate.common.reply import Reply
@@ -17,9 +17,7 @@ from quorate.store.lua.translated.runtime import DEPTH_MAX, Runtime, Values
 from quorate.store.lua.translated.statements import Dialect, Statements, translate
 from quorate.store.lua.translated.strings import Strings
 from quorate.store.lua.translated.values import SHORT_BYTES_MAX, Table, plain_key
-
-if TYPE_CHECKING:
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.space import Store
 
 _REDIS_CONSTANTS: Final = {
     b"LOG_DEBUG": 0.0,
@@ -81,7 +79,7 @@ class Engine(Host):
 
     _RUNTIME = Runtime
 
-    def __init__(self, store: "KeyValueStore") -> None:
+    def __init__(self, store: Store) -> None:
         super().__init__(store)
         self._functions |= library_functions(self._spend, self._plain_table)
         self._runtime = self._RUNTIME(lambda step_count: self._store.spend(step_count // STEPS_PER_ELEMENT))
