@@ -10,7 +10,7 @@ from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing, request_span
 from quorate.common import subscriptions
-from quorate.common.backend import Backend, Change, keyspace_reply
+from quorate.common.backend import Backend, Change, KeyWatcher, keyspace_reply
 from quorate.common.caller import Answer
 from quorate.common.commands import Command
 from quorate.common.key_positions import operation_name
@@ -117,7 +117,7 @@ class LocalExecutor:
         if isinstance(in_ranges := subscriptions.subscribe(self.node, 0, prefix, on_subscribed), ReplyError):
             raise from_code(in_ranges.code, in_ranges.text)
         self.node.on_missed[on_missed] = None
-        self.node.watch(self._on_change)
+        self.node.watch(KeyWatcher(self._on_change, self._covers))
         self._watches.setdefault(len(prefix), {}).setdefault(prefix, {})[on_missed] = listener
         self._listeners[listener] = None
 
@@ -132,7 +132,7 @@ class LocalExecutor:
                 if not prefixes:
                     del self._watches[len(prefix)]
             if not self._watches:
-                self.node.unwatch(self._on_change)
+                self.node.unwatch(KeyWatcher(self._on_change, self._covers))
 
         try:
             for subscription in in_ranges:
@@ -148,6 +148,12 @@ class LocalExecutor:
             for change in [None] if keys is None else [KeyChange(key, "delete", revision) for key in keys]:
                 for listener in list(listeners.values()):
                     listener(change)
+
+    def _covers(self, db: int, key: bytes) -> bool:
+        for length, prefixes in self._watches.items():
+            if key[:length] in prefixes:
+                return db == 0
+        return False
 
     def _on_change(self, change: Change) -> None:
         if change.removed_keys is not None and change.db == 0:

@@ -141,6 +141,40 @@ def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:
     return {**fields, b"counters": {name.encode(): value for name, value in sorted(info.counters.items())}}
 
 
+class KeyWatcher(msgspec.Struct, frozen=True):
+    """A watcher that needs only the changes of some keys, so that writes of the others keep their shortcuts.
+
+    It may still get other changes. `covers` takes a database and a key, and is called for each plain write.
+    """
+
+    on_change: Callable[[Change], None]
+    covers: Callable[[int, bytes], bool]
+
+    def __call__(self, change: Change) -> None:
+        """Pass on a change."""
+        self.on_change(change)
+
+
+class Watchers(dict[Callable[[Change], None], Callable[[int, bytes], bool] | None]):
+    """The watchers of a backend, each with the test for its keys; None if it needs all of them."""
+
+    def add(self, watcher: Callable[[Change], None]) -> None:
+        """Add a watcher. Idempotent."""
+        self[watcher] = watcher.covers if isinstance(watcher, KeyWatcher) else None
+
+    def cover(self, db: int, key: bytes) -> bool:
+        """Return whether a key is watched. Without watchers, a hook of the store is a program's own, for all keys."""
+        for covers in self.values():
+            if covers is None or covers(db, key):
+                return True
+        return not self
+
+    def notify(self, change: Change) -> None:
+        """Call all watchers."""
+        for watcher in list(self):
+            watcher(change)
+
+
 class Backend(Protocol):
     """A node, as a protocol server sees it. Calls never block and never raise; errors are replies.
 
@@ -171,7 +205,7 @@ class Backend(Protocol):
     def watch(self, watcher: Callable[["Change"], None]) -> int:
         """Call `watcher` for every change applied on this node from now on; return the current revision.
 
-        The watcher must not access the store or the backend during the call. Idempotent.
+        The watcher must not access the store or the backend during the call. Idempotent. See also `KeyWatcher`.
         """
 
     def unwatch(self, watcher: Callable[["Change"], None]) -> None:

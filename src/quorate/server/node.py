@@ -15,6 +15,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.common import subscriptions
+from quorate.common.backend import Watchers
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
 from quorate.kernel import Duration, GroupId, NodeId, milliseconds
 from quorate.kernel.errors import ForeignData, QuorateError
@@ -124,7 +125,7 @@ class Node:
         self._checkpoints = Checkpoints()
         self._make_base = make_base
         self._replica_class = replica_class
-        self._watchers: dict[Callable[[Change], None], None] = {}
+        self._watchers = Watchers()
         self._awaits_commits = False
         self._administration = Administration(config, self.members, self.parts, self.keyspaces)
         self.actions = self._administration.actions
@@ -430,9 +431,9 @@ class Node:
 
     def watch(self, watcher: Callable[[Change], None]) -> int:
         """Call `watcher` for every change that this node applies from now on; return its current revision."""
-        self._watchers[watcher] = None
+        self._watchers.add(watcher)
         for replica in self.replicas.values():
-            replica.state.on_change = self._changed
+            replica.state.on_change, replica.state.is_watched = self._changed, self._watchers.cover
             replica.machine.has_listeners = True
         return self.first.state.revision
 
@@ -455,8 +456,8 @@ class Node:
         return self._chooser.subscribe(db, prefix, listener) if self._chooser else []
 
     def _changed(self, change: Change) -> None:
-        for listener in list(self._watchers) if self.context.has_caught_up() else ():
-            listener(change)
+        if self.context.has_caught_up():
+            self._watchers.notify(change)
 
     def _on_replaced(self) -> None:
         """Handle an installed snapshot: members may have changed, and watchers have missed changes."""

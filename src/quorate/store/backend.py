@@ -1,17 +1,14 @@
 """What a `Backend` reports of members and keys, and an in-process store without a log."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from quorate.common.backend import NodeInfo
+from quorate.common.backend import Change, NodeInfo, Watchers
 from quorate.common.caller import Caller
 from quorate.common.commands import Command
 from quorate.common.reply import NEEDS_LOG, Reply, ReplyError
 from quorate.kernel import LogIndex, NodeId
-
-if TYPE_CHECKING:
-    from quorate.common.backend import Change
-    from quorate.store.state.machine import KeyValueStore
+from quorate.store.state.machine import KeyValueStore
 
 
 class MemberInfo(NamedTuple):
@@ -36,7 +33,7 @@ class MemberInfo(NamedTuple):
         }
 
 
-def key_counters(stores: Sequence["KeyValueStore"]) -> dict[str, int]:
+def key_counters(stores: Sequence[KeyValueStore]) -> dict[str, int]:
     """Count all keys of a node, the keys of each database, and those with an expiry."""
     counters = {"keys": 0}
     for spaces in zip(*(store.spaces for store in stores), strict=True):
@@ -51,7 +48,7 @@ def key_counters(stores: Sequence["KeyValueStore"]) -> dict[str, int]:
 class LocalBackend:
     """Applies commands immediately, in memory; nothing is durable. For tests of protocol servers and for examples."""
 
-    def __init__(self, store: "KeyValueStore", wall_ms: Callable[[], int]) -> None:
+    def __init__(self, store: KeyValueStore, wall_ms: Callable[[], int]) -> None:
         """Serve a store.
 
         Args:
@@ -65,7 +62,7 @@ class LocalBackend:
         self.wall_ms = wall_ms
         self.on_publish: Callable[[bytes, bytes], int] | None = None
         self.on_missed: dict[Callable[[], None], None] = {}
-        self._watchers: list[Callable[[Change], None]] = []
+        self._watchers = Watchers()
 
     def write(self, command: Command, caller: Caller) -> None:
         """Apply a command and answer immediately."""
@@ -111,23 +108,17 @@ class LocalBackend:
         caller.complete(reply)
         caller.flush()
 
-    def watch(self, watcher: Callable[["Change"], None]) -> int:
+    def watch(self, watcher: Callable[[Change], None]) -> int:
         """Call `watcher` for every change from now on; return the revision of the store."""
-        if watcher not in self._watchers:
-            self._watchers.append(watcher)
-        self.store.on_change = self._notify
+        self._watchers.add(watcher)
+        self.store.on_change, self.store.is_watched = self._watchers.notify, self._watchers.cover
         return self.store.revision
 
-    def unwatch(self, watcher: Callable[["Change"], None]) -> None:
+    def unwatch(self, watcher: Callable[[Change], None]) -> None:
         """Stop calling `watcher`."""
-        if watcher in self._watchers:
-            self._watchers.remove(watcher)
+        self._watchers.pop(watcher, None)
         if not self._watchers:
             self.store.on_change = None
-
-    def _notify(self, change: "Change") -> None:
-        for watcher in self._watchers:
-            watcher(change)
 
     def admin(self, name: bytes, args: list[bytes], caller: Caller) -> None:
         """List the only member; refuse everything that needs a cluster."""

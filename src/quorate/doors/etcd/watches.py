@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Final
 
+from quorate.common.backend import KeyWatcher
 from quorate.doors.etcd.call import REQUEST_BYTES_MAX, Call
 from quorate.doors.etcd.logins import Logins
 from quorate.doors.etcd.replica import OVERLOADED, Replica
@@ -116,7 +117,7 @@ class Watches:
             watch_id, stream.next_id = stream.next_id, stream.next_id + 1
         if not self.watcher_count:
             self._revision = state.revision
-            self._replica.node.watch(self._on_change)  # only while it is needed, because it slows down every write
+            self._replica.node.watch(KeyWatcher(self._on_change, self._covers))
         watcher = _Watcher(stream, watch_id, request, span, request.start_revision or state.revision + 1)
         stream.watchers[watch_id], stream.behind[watcher] = watcher, None
         self._index.setdefault(watcher.index_key, {})[watcher] = None
@@ -133,11 +134,14 @@ class Watches:
     def _remove(self, watcher: _Watcher) -> None:
         self.watcher_count -= 1
         if not self.watcher_count:
-            self._replica.node.unwatch(self._on_change)
+            self._replica.node.unwatch(KeyWatcher(self._on_change, self._covers))
         watcher.stream.behind.pop(watcher, None)
         del watcher.stream.watchers[watcher.id], self._index[watcher.index_key][watcher]
         if not self._index[watcher.index_key]:
             del self._index[watcher.index_key]
+
+    def _covers(self, _db: int, key: bytes) -> bool:
+        return key == ETCD_STATE
 
     def _on_change(self, change: Change) -> None:
         if change.key == ETCD_STATE:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, cast
 
+from quorate.common.backend import KeyWatcher
 from quorate.doors.resp.range_changes import RangeChanges
 from quorate.doors.resp.table import NO_REPLY, NoReply
 from quorate.doors.resp.waiters import XREADY, BlockedClient, QueueKey, StreamWaiter, Waiter
@@ -91,7 +92,7 @@ class Blocking:
         is_first = waiter.count == XREADY or not any(queue_key in self._queues for queue_key in waiter.queue_keys)
         # Watch for changes before the first attempt, so that none is missed in between.
         if not self._by_connection:
-            self._backend.watch(self._on_change)
+            self._backend.watch(KeyWatcher(self._on_change, self._covers))
         self._by_connection[waiter.connection] = waiter
         for queue_key in waiter.queue_keys:
             self._queues.setdefault(queue_key, {})[waiter] = None
@@ -107,7 +108,7 @@ class Blocking:
 
     def forget_idle(self) -> None:
         """Stop following the keys in ranges that have no clients. Not at once, because a consumer soon waits again."""
-        self.ranges.end(lambda db, key: any((db, count, key) in self._queues for count in _COUNTS))
+        self.ranges.end(self._covers)
 
     def _look_at(self, db: int, key: bytes) -> None:
         self._schedule_check((db, count, key) for count in _COUNTS)
@@ -215,8 +216,14 @@ class Blocking:
         if waiter.timer is not None:
             waiter.timer.cancel()
         if not self._by_connection:
-            self._backend.unwatch(self._on_change)
+            self._backend.unwatch(KeyWatcher(self._on_change, self._covers))
         waiter.connection.set_waiting(is_waiting=False)
+
+    def _covers(self, db: int, key: bytes) -> bool:
+        for count in _COUNTS:  # noqa: SIM110  (a generator would cost as much as the write)
+            if (db, count, key) in self._queues:
+                return True
+        return False
 
     def _on_change(self, change: Change) -> None:
         """Record a change. Called while the node applies it, when the store must not be accessed."""

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from quorate.common.backend import KeyWatcher
 from quorate.doors.resp.parser import Request
 from quorate.doors.resp.pipeline import Pipeline
 from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
@@ -65,7 +66,7 @@ class Tracking:
         for prefix in prefixes:
             self.prefixes.add(connection, prefix)
         self._prefix_lengths.update(map(len, prefixes))
-        self._backend.watch(self._on_change)
+        self._backend.watch(KeyWatcher(self._on_change, self._covers))
         self._backend.on_missed[self.invalidate_all] = None
 
     def leave(self, connection: CachingClient) -> None:
@@ -79,7 +80,7 @@ class Tracking:
             self.prefixes.leave(connection)
         self.keys.leave(connection)
         if not self.modes:
-            self._backend.unwatch(self._on_change)
+            self._backend.unwatch(KeyWatcher(self._on_change, self._covers))
 
     def note(self, connection: CachingClient, request: Request, spec: CommandSpec) -> None:
         """Register the keys that a request is about to read."""
@@ -108,6 +109,12 @@ class Tracking:
         """Return the connection that receives the invalidations of a client; None if it has ended."""
         target = self._connections.get(self.modes[connection].redirect or connection.id)
         return None if target is None or (target.is_closing and target is not connection) else target
+
+    def _covers(self, _db: int, key: bytes) -> bool:
+        for length in self._prefix_lengths:
+            if key[:length] in self.prefixes:
+                return True
+        return key in self.keys
 
     def _on_change(self, change: Change) -> None:
         key = change.key

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common import subscriptions
+from quorate.common.backend import KeyWatcher
 from quorate.doors.resp.pubsub import Subscriber, Subscribers, push
 from quorate.store import Backend, Change, ReplyError
 
@@ -33,7 +34,7 @@ class Watches(Subscribers[tuple[int, bytes], Subscriber]):
                 self.subscriptions[name] = in_ranges
             self._lengths[len(prefix)] += 1
         self.add(connection, name)
-        return self._backend.watch(self._on_change)
+        return self._backend.watch(KeyWatcher(self._on_change, self._covers))
 
     async def start(self, name: tuple[int, bytes]) -> None:
         """Wait until the changes of a prefix in ranges are pushed too. Raise Unreachable."""
@@ -61,7 +62,13 @@ class Watches(Subscribers[tuple[int, bytes], Subscriber]):
             if not self._lengths[length]:
                 del self._lengths[length]
         if not self:
-            self._backend.unwatch(self._on_change)
+            self._backend.unwatch(KeyWatcher(self._on_change, self._covers))
+
+    def _covers(self, db: int, key: bytes) -> bool:
+        for length in self._lengths:  # noqa: SIM110  (a generator would cost as much as the write)
+            if (db, key[:length]) in self:
+                return True
+        return False
 
     def _on_change(self, change: Change) -> None:
         """Push a change to all connections that watch a matching prefix.

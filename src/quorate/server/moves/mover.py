@@ -9,10 +9,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.common.backend import Backend, KeyWatcher
 from quorate.common.range_messages import MoveStatus
 from quorate.kernel import marks
 from quorate.kernel.errors import from_code
@@ -29,16 +30,6 @@ FIRST_PAUSE_S: Final = 0.25
 """How long writers wait at most in the first attempt to switch. It doubles, up to half the request timeout."""
 _BATCH_COUNT: Final = 4
 _CLEAN_PAUSE_S: Final = 0.002
-
-
-class Watchable(Protocol):
-    """The changes that a node applies."""
-
-    def watch(self, watcher: Any) -> object:
-        """Call a watcher for every change."""
-
-    def unwatch(self, watcher: Any) -> None:
-        """Stop calling it."""
 
 
 async def ask(context: PartContext, replica: Replica, args: list[bytes]) -> Any:
@@ -61,7 +52,7 @@ class Mover:
         self,
         context: PartContext,
         replicas: Sequence[Replica],
-        changes: Watchable,
+        changes: Backend,
         name: str,
         part: RangesPart | None,
         unfit_uses: Callable[[], list[tuple[bytes, str]]],
@@ -110,7 +101,7 @@ class Mover:
             lambda: any(replica.group.is_paused for replica in self._replicas),
         )
         with closing(source):
-            self._changes.watch(source.on_change)
+            self._changes.watch(watcher := KeyWatcher(source.on_change, self._move.covers))
             try:
                 copier, pause_s = Copier(source, target, self.status, row_count), FIRST_PAUSE_S
                 await copier.wait_for_source()
@@ -128,7 +119,7 @@ class Mover:
                         await self._try_to_switch(source, target, copier, pause_s)
                         pause_s = min(2 * pause_s, self._context.config.request_timeout / 2e9)
             finally:
-                self._changes.unwatch(source.on_change)
+                self._changes.unwatch(watcher)
 
     def _find_problems(self, source: range_calls.MoveSource) -> None:
         self.problems = source.problems() + ([] if self._move.is_forced else self._unfit_uses())

@@ -9,9 +9,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.common.backend import Backend
 from quorate.common.range_messages import MoveStatus
 from quorate.kernel.errors import OperationError, Refused
-from quorate.server.moves.mover import Mover, Watchable, ask
+from quorate.server.moves.mover import Mover, ask
 from quorate.server.part import KeyspacePart, PartContext
 from quorate.server.raft_part import Replica
 from quorate.server.ranges.part import RangesPart
@@ -34,7 +35,7 @@ class Supervisor:
         replicas: Sequence[Replica],
         parts: Mapping[str, KeyspacePart],
         routes: RouteAgreement,
-        changes: Watchable,
+        changes: Backend,
     ) -> None:
         self._context = context
         self._replicas = replicas

@@ -134,6 +134,8 @@ class StoreCore(ABC, Generic[S]):
         )
         # Called for every change, if set; must not access the store.
         self.on_change: Callable[[Change], None] | None = None
+        # Whether `on_change` needs the changes of a key in a database. If not, plain writes take shortcuts.
+        self.is_watched: Callable[[int, bytes], bool] = lambda _db, _key: True
         # Called with channel and message when a script publishes; the same rule applies.
         self.on_publish: Callable[[bytes, bytes], object] | None = None
         # Called with a keyspace and the time of its latest joint commit.

@@ -177,7 +177,8 @@ class KeyValueStore(StoreCore[Space]):
                 and command.key is None
                 and len(args[2]) <= short_bytes
                 and 0 <= command.db < len(spaces)
-                and not (self.on_change or self.undo or self.moves.closed or self.eviction.is_on)
+                and not (self.undo or self.moves.closed or self.eviction.is_on)
+                and not (self.on_change and self.is_watched(command.db, args[1]))
                 and spaces[command.db].maybe_overwrite(args[1], args[2])
             ):
                 replies.append(OK)

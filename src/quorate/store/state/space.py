@@ -248,7 +248,11 @@ class Space:
             if size_bytes is None or size_bytes > limits.whole_bytes_max or count > limits.whole_count_max:
                 if may_page and not value.is_paged and store.is_paging:
                     self._fit(key, entry, value)
-            elif self.ledger is None and store.on_change is None and (overheads := OVERHEADS.get(type(value))):
+            elif (
+                self.ledger is None
+                and not (store.on_change and store.is_watched(self.db, key))
+                and (overheads := OVERHEADS.get(type(value)))
+            ):
                 # As in `put`.
                 changed_bytes = CHANGED_KEY_BYTES + 2 * size_bytes + overheads[0] + overheads[1] * count
                 self.dirty_bytes += changed_bytes - self.dirty.get(key, 0)
@@ -300,7 +304,7 @@ class Space:
         if type(value) is not bytes:
             if isinstance(value, Head):
                 store.pages.own(self.db, key, value)
-        elif self.ledger is None and store.on_change is None:
+        elif self.ledger is None and not (store.on_change and store.is_watched(self.db, key)):
             # The same as `note_change` without its calls, which would take a third of the time of a SET.
             changed_bytes, store.is_changed = CHANGED_KEY_BYTES + 2 * (len(key) + len(value)), True
             if grown_bytes := changed_bytes - self.dirty.get(key, 0):
@@ -312,7 +316,8 @@ class Space:
     def rewrite(self, key: bytes, entry: Entry[bytes] | None, value: bytes) -> None:
         """Set a string and keep its expiry. The entry is what `find_as` has just returned for the key."""
         store = self.store
-        if entry is None or self.frozen is not None or self.ledger is not None or store.undo or store.on_change:
+        is_observed = store.undo or (store.on_change and store.is_watched(self.db, key))
+        if entry is None or self.frozen is not None or self.ledger is not None or is_observed:
             self.put(key, value, None)
             return
         is_counted = len(value) == len(entry.value) and key in self.dirty
