@@ -49,3 +49,9 @@ class Answer:
         if isinstance(self.reply, ReplyError):
             raise from_code(self.reply.code, self.reply.text)
         return self.reply
+
+
+async def reply_to(send: Callable[[Command, Caller], None], command: Command) -> Any:
+    """Send a command, and return its reply. Raise it if it is an error."""
+    send(command, answer := Answer())
+    return await answer.result()

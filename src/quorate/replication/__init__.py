@@ -1,6 +1,6 @@
 """Runs protocol machines and state machines on a node: hosts, links, groups, snapshots."""
 
-from quorate.replication.applying import TURN_TIME, Applying
+from quorate.replication.applying import TURN_TIME, Applying, stamp_of
 from quorate.replication.dirty_keys import DirtyKeys
 from quorate.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, FrameReader, Kind, frame
 from quorate.replication.greeting import HELLOS, NOT_YET, Admission, Condition, Hello, Origin, Versions, last_admission
@@ -17,7 +17,16 @@ from quorate.replication.links import Links, LinksConfig
 from quorate.replication.log_holds import PATIENCE, Hold, LogHolds
 from quorate.replication.pace import Pace
 from quorate.replication.reminders import remind
-from quorate.replication.requests import STAMP, Caller, Gathering, GroupConfig, Stamps, StateMachine, Vocabulary
+from quorate.replication.requests import (
+    STAMP,
+    Caller,
+    Callers,
+    Gathering,
+    GroupConfig,
+    Stamps,
+    StateMachine,
+    Vocabulary,
+)
 from quorate.replication.snapshots import PIECES, RESUMING_FORMAT, Sink, Snapshots, Source
 from quorate.replication.tentative import TentativeEntries
 from quorate.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
@@ -41,6 +50,7 @@ __all__ = [
     "Admission",
     "Applying",
     "Caller",
+    "Callers",
     "Condition",
     "DirtyKeys",
     "FrameReader",
@@ -79,4 +89,5 @@ __all__ = [
     "last_admission",
     "remind",
     "shared_ranges",
+    "stamp_of",
 ]

@@ -164,7 +164,7 @@ class Applying:
             if token:
                 self.own_bytes += len(entry.payload)
             if self.earlier is not None and self.earlier.is_current:
-                if not _is_of_later_version(entry):
+                if not ((stamp := stamp_of(entry)) and stamp[1] & LATER_VERSION):
                     self.earlier.apply(LogIndex(entry.index), time_ms, commands)
                     return Applied(entry, 0, [], [])
                 self.earlier.end()
@@ -176,9 +176,9 @@ class Applying:
 
     def _read(self, entry: Entry) -> tuple[int, int, list[Any]]:
         """Return the time, the token and the commands of an entry. The time is 0 if it has no stamp."""
-        if entry.kind != COMMAND or len(entry.payload) < STAMP.size:
+        if (stamp := stamp_of(entry)) is None:
             return 0, 0, []
-        time_ms, origin, token = STAMP.unpack_from(entry.payload)
+        time_ms, origin, token = stamp
         # A Byzantine node can copy the stamp of another node, but not its signature.
         is_own = origin == self._origin and (not isinstance(entry, AuthoredEntry) or entry.author == self._node)
         own = self._own(token) if is_own else None
@@ -190,6 +190,6 @@ class Applying:
             return time_ms, 0, []
 
 
-def _is_of_later_version(entry: Entry) -> bool:
-    is_batch = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
-    return is_batch and bool(STAMP.unpack_from(entry.payload)[1] & LATER_VERSION)
+def stamp_of(entry: Entry) -> tuple[int, int, int] | None:
+    """Return the time, the origin and the token of a batch; None for another entry."""
+    return STAMP.unpack_from(entry.payload) if entry.kind == COMMAND and len(entry.payload) >= STAMP.size else None

@@ -4,7 +4,8 @@ from collections.abc import Hashable, Sequence
 from typing import Any, Final
 
 from quorate.kernel import Malformed
-from quorate.protocols.ordering import COMMAND, Entry, Replicator
+from quorate.protocols.ordering import Entry, Replicator
+from quorate.replication.applying import stamp_of
 from quorate.replication.requests import STAMP, StateMachine, Vocabulary
 
 _PENDING_COUNT_MAX: Final = 64
@@ -30,7 +31,7 @@ class DirtyKeys:
         known, self._written = self._written, {}
         expiry_ms = self._state.next_expiry_ms()
         for entry in held[-count:]:
-            if entry.kind == COMMAND and len(entry.payload) >= STAMP.size:
+            if stamp_of(entry):
                 name = (entry.index, entry.epoch)
                 self._written[name] = known[name] if name in known else self._written_by(entry)
                 if expiry_ms is not None and expiry_ms <= STAMP.unpack_from(entry.payload)[0]:

@@ -391,7 +391,7 @@ class Lane:
 
 
 class Callers:
-    """The clients of a group: counts their pending requests, and flushes those with new replies once per turn.
+    """The clients of a part: counts their pending requests, and flushes those with new replies once per turn.
 
     Args:
         ask: requests the end of this turn.
@@ -401,6 +401,12 @@ class Callers:
         self.pending_count = self.failed_count = 0
         self._ask = ask
         self._dirty: dict[Caller, None] = {}
+
+    def add(self, caller: Caller) -> None:
+        """Flush one caller at the end of this turn."""
+        if not self._dirty:
+            self._ask()
+        self._dirty[caller] = None
 
     def mark(self, callers: list[Caller]) -> None:
         """Flush callers at the end of this turn."""

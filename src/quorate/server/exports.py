@@ -25,10 +25,11 @@ import msgspec
 from msgspec.msgpack import encode
 
 from quorate.client import LocalExecutor, RangeKeyspace
+from quorate.common.caller import reply_to
 from quorate.kernel import GroupId, Instant, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageError, TooLarge, Unreachable
-from quorate.protocols.ordering import COMMAND, Entry
-from quorate.replication import STAMP
+from quorate.protocols.ordering import Entry
+from quorate.replication import stamp_of
 from quorate.server.config import Keyspace, Site
 from quorate.server.formats import Formats
 from quorate.server.members import Members
@@ -37,7 +38,7 @@ from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.server.ranges.part import RangesPart
 from quorate.storage import chunks_of
-from quorate.store import OK, Answer, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
+from quorate.store import OK, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
 
 _HISTORY: Final = b"backup:history"
 _CHUNK_BYTES: Final = 256 << 10
@@ -188,11 +189,8 @@ class Exports:
             if asks_ranges:  # the clock of this node may be behind that of a range
                 await part.gateway.require(0)
             times.append(part.gateway.clock.now())
-        answers = [Answer() for _ in replicas]
-        for replica, answer in zip(replicas, answers, strict=True):
-            replica.group.write(Command(SYSTEM_DB, [decisions.ADVANCE, b"%d" % max(times)]), answer)
-        for answer in answers:
-            await answer.result()
+        advance = Command(SYSTEM_DB, [decisions.ADVANCE, b"%d" % max(times)])
+        await asyncio.gather(*(reply_to(replica.group.write, advance) for replica in replicas))
         return max(times)
 
     async def _require(self, history: bytes) -> None:
@@ -264,9 +262,7 @@ def _is_number(text: bytes) -> bool:
 
 async def _barrier(replica: Replica) -> bytes | None:
     """Wait until a replica has all acknowledged writes. For the first group, return the history."""
-    answer = Answer()
-    replica.group.read(Command(SYSTEM_DB, [b"GET", _HISTORY]), answer)
-    history: bytes | None = await answer.result()
+    history: bytes | None = await reply_to(replica.group.read, Command(SYSTEM_DB, [b"GET", _HISTORY]))
     return history
 
 
@@ -284,13 +280,8 @@ def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
     """Return entries in the form of rows: no key, time, entry."""
 
     def row(entry: Entry) -> bytes:
-        is_stamped = entry.kind == COMMAND and len(entry.payload) >= STAMP.size
         # Rounded up, so that a restore to a time has no later write. Limited, because a leader's clock may be wrong.
-        time_us = (
-            min((STAMP.unpack_from(entry.payload)[0] & log_time.STAMP_MS_MASK) * 1_000 + 999, now_us)
-            if is_stamped
-            else 0
-        )
+        time_us = min((stamp[0] & log_time.STAMP_MS_MASK) * 1_000 + 999, now_us) if (stamp := stamp_of(entry)) else 0
         return encode((b"", time_us, encode(entry)))
 
     return _each(chunks_of(None, ((entry.index.to_bytes(8), row(entry)) for entry in entries), _CHUNK_BYTES))

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from quorate.common.caller import reply_to
 from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Refused
 from quorate.replication import Links, Versions
@@ -135,9 +136,7 @@ class Formats:
         for group in self._groups.values():
             if group.state.format < FORMAT:
                 self._require_upgraded_members()
-                answer = Answer()
-                group.group.write(Command(SYSTEM_DB, [RAISE_FORMAT, b"%d" % FORMAT]), answer)
-                await answer.result()
+                await reply_to(group.group.write, Command(SYSTEM_DB, [RAISE_FORMAT, b"%d" % FORMAT]))
         return FORMAT
 
     def _require_upgraded_members(self) -> None:

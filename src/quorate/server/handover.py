@@ -90,12 +90,10 @@ class Handover:
             if context.is_fit(node) and not context.space.is_short_at(node)
             if seat.machine.match_index_of(node) >= seat.machine.commit_index - _BEHIND_COUNT_MAX
         )
-        for seat, successor in list(islice(transfers, _TRANSFER_COUNT_MAX)):
-            seat.transfer(successor)
-        context.turn.ask()
+        self._maybe_transfer(transfers)
 
-    def _maybe_transfer(self) -> bool:
-        transfers = list(islice(self._successors(), _TRANSFER_COUNT_MAX))
+    def _maybe_transfer(self, chosen: Iterator[tuple[Seat, NodeId]] | None = None) -> bool:
+        transfers = list(islice(chosen or self._successors(), _TRANSFER_COUNT_MAX))
         for seat, successor in transfers:
             seat.transfer(successor)
         self._context.turn.ask()

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
+from quorate.common.caller import reply_to
 from quorate.env import Address, Env
 from quorate.kernel import GroupId, NodeId, seconds
 from quorate.kernel.errors import ConfigError, NotLeader, Refused
@@ -103,9 +104,7 @@ class Members:
 
     async def run(self, args: list[bytes]) -> Reply:
         """Run a command in the system database through the log. Raise an error reply."""
-        answer = Answer()
-        self.first.group.write(Command(SYSTEM_DB, args), answer)
-        reply: Reply = await answer.result()
+        reply: Reply = await reply_to(self.first.group.write, Command(SYSTEM_DB, args))
         return reply
 
     # -- addresses --------

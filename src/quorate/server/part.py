@@ -19,7 +19,7 @@ from quorate.env import Env, Tracer
 from quorate.kernel import GroupId, NodeId, RequestKey
 from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.protocols.ordering import Replicator
-from quorate.replication import Host, Kind, Links, Timings, TrustedClock, Turn
+from quorate.replication import Callers, Host, Kind, Links, Timings, TrustedClock, Turn
 from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
 from quorate.server.ranges.directory import Report
@@ -148,6 +148,8 @@ class Part(ABC):
         # The number of the part in the log and in frames.
         self.group_id = group_id
         self.base = base
+        # The node flushes those with new replies at the end of each turn of the event loop.
+        self.callers = Callers(context.turn.ask)
         self.checkpoint_count = 0
         self.checkpointed_at = context.env.clock.now()
 
@@ -188,10 +190,6 @@ class Part(ABC):
     @abstractmethod
     def end_turn(self) -> None:
         """Pass the requests of this turn of the event loop to the machine."""
-
-    @abstractmethod
-    def flush_callers(self) -> None:
-        """Flush every caller that has new replies."""
 
     @abstractmethod
     def peer_lost(self, peer: NodeId) -> None:

@@ -51,7 +51,7 @@ class PartEvents:
 
     def _flush_callers(self) -> None:
         for part in self._parts.values():
-            part.flush_callers()
+            part.callers.flush()
 
     def _on_stable(self, ordinal: int) -> None:
         if self._tracer is not None and self._tracer.open:

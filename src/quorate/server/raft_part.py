@@ -101,6 +101,7 @@ class Replica(Part):
         self._checkpointed_index = self.state.applied_index
         self._promises = context.config.design.promises(context.config.node_ids)
         self.group = self._make_group()
+        self.callers = self.group.callers
         self.news = GroupNews(self.group)
         self.state.on_query_write = self.group.reads.writes.add
         self.long_commands = LongCommands(context, self.group, self.state, lambda: self.is_witness)
@@ -230,10 +231,6 @@ class Replica(Part):
         """Propose the writes and request a barrier for the reads of this turn."""
         self._evictor.end_turn()
         self.group.end_turn()
-
-    def flush_callers(self) -> None:
-        """Flush every caller that has new replies."""
-        self.group.callers.flush()
 
     # -- events --------
 

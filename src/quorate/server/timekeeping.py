@@ -7,8 +7,7 @@ from typing import Final
 
 from quorate.env import Env
 from quorate.kernel import MILLISECOND, GroupId, NodeId
-from quorate.protocols.ordering import COMMAND
-from quorate.replication import STAMP, Kind, Links, Stamps, TrustedClock
+from quorate.replication import Kind, Links, Stamps, TrustedClock, stamp_of
 from quorate.server.raft_part import Replica
 from quorate.store import KeyValueStore, NodeInfo, log_time
 
@@ -93,6 +92,6 @@ class Timekeeping:
 def _last_stamp(replica: Replica) -> tuple[int, int]:
     """Return index and time of the last stamped entry that a group has on this node; the time is 0 if it has none."""
     for entry in reversed(replica.machine.held_entries()):
-        if entry.kind == COMMAND and len(entry.payload) >= STAMP.size:
-            return entry.index, STAMP.unpack_from(entry.payload)[0] & log_time.STAMP_MS_MASK
+        if stamp := stamp_of(entry):
+            return entry.index, stamp[0] & log_time.STAMP_MS_MASK
     return 0, replica.state.date_ms

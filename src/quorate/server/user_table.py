@@ -7,6 +7,7 @@ from typing import Final, cast
 
 import msgspec
 
+from quorate.common.caller import reply_to
 from quorate.doors.access import Users
 from quorate.kernel.errors import Conflict, Overloaded, QuorateError, Refused
 from quorate.server.config.loader import users_in
@@ -60,8 +61,7 @@ class UserTable:
             self._node.admin(b"SNAPSHOT", [], Answer())
 
     async def _read(self) -> tuple[bytes | None, int]:
-        self._node.first.group.read(Command(SYSTEM_DB, _GET), answer := Answer())
-        data, version = await answer.result()
+        data, version = await reply_to(self._node.first.group.read, Command(SYSTEM_DB, _GET))
         return data, version
 
     async def catch_up(self) -> None:

@@ -59,6 +59,7 @@ class AuditPart(Part):
             timings=context.timings,
             config=limits,
         )
+        self.callers = self.group.callers
         self.group.on_failed = context.fail
         self.host = Host(
             env,
@@ -89,10 +90,6 @@ class AuditPart(Part):
     def end_turn(self) -> None:
         """Propose the requests of this turn."""
         self.group.end_turn()
-
-    def flush_callers(self) -> None:
-        """Flush every caller that has new replies."""
-        self.group.callers.flush()
 
     def peer_lost(self, peer: NodeId) -> None:
         """Do nothing: the peer's status shows what it has missed."""

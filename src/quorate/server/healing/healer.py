@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from quorate.common.caller import reply_to
 from quorate.kernel import Instant, milliseconds, seconds
 from quorate.kernel.errors import Unreachable
 from quorate.replication import last_admission
@@ -19,7 +20,7 @@ from quorate.server.members import Members
 from quorate.server.part import Part, PartContext
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import OK, Answer, Command, NodeInfo, Reply
+from quorate.store import OK, Command, NodeInfo, Reply
 
 _STUCK_TIMEOUT: Final = milliseconds(500)
 _GIVE_WAY_INTERVAL: Final = seconds(2)
@@ -124,8 +125,7 @@ class Healer:
             if is_ailment:
                 raise Unreachable(text)
         if not self._context.config.audit:
-            self._members.first.group.read(Command(SYSTEM_DB, [b"EXISTS", b"-"]), answer := Answer())
-            await answer.result()
+            await reply_to(self._members.first.group.read, Command(SYSTEM_DB, [b"EXISTS", b"-"]))
         return OK
 
     def describe(self, info: NodeInfo) -> None:

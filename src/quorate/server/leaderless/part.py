@@ -74,7 +74,7 @@ class LeaderlessReplica(KeyspacePart):
             {},
             keeps_contexts=keyspace.rule == "siblings" or keyspace.rule.startswith("merge:"),
             keeps_reads=keyspace.consistency in STICKY,
-            flush=self._mark_dirty,
+            flush=self.callers.add,
             wake=context.turn.ask,
         )
         self.jobs.refusal = _NOT_YET
@@ -86,7 +86,6 @@ class LeaderlessReplica(KeyspacePart):
         self.listing: KeyListing | None = None
         # Called with the key of each changed cell, if set.
         self.on_stored: Callable[[bytes], None] | None = None
-        self._dirty: dict[Caller, None] = {}
         self._gathering = Gathering(turn_max=context.config.limits.gather_turn_max)
         self._unwritten = Unwritten()
         self._last_ordinal = 0
@@ -165,7 +164,7 @@ class LeaderlessReplica(KeyspacePart):
         if self.listing is not None:
             self.listing.stop()
         self.jobs.end_all()
-        self.flush_callers()
+        self.callers.flush()
 
     async def close(self) -> None:
         """Wait for running work, then close the base."""
@@ -230,18 +229,6 @@ class LeaderlessReplica(KeyspacePart):
             if clock.now() > until:
                 self.context.turn.ask()
                 break
-
-    def flush_callers(self) -> None:
-        """Flush every caller that has new replies."""
-        if self._dirty:
-            dirty, self._dirty = self._dirty, {}
-            for caller in dirty:
-                caller.flush()
-
-    def _mark_dirty(self, caller: Caller) -> None:
-        if not self._dirty:
-            self.context.turn.ask()
-        self._dirty[caller] = None
 
     # -- events --------
 

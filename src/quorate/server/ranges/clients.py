@@ -56,7 +56,7 @@ from quorate.protocols.transactions import (
     born_at,
     split_expiry,
 )
-from quorate.replication import TURN_TIME
+from quorate.replication import TURN_TIME, Callers
 from quorate.server.ranges.call_reads import read_for
 from quorate.server.ranges.gateway import Gateway
 from quorate.server.ranges.host import Shared
@@ -94,17 +94,17 @@ _STOPPED: Final = ReplyError("STOPPED", "the node stopped while the request was 
 class Clients:
     """The requests of clients to one keyspace on this node. Each has a caller of its own; see `Sequencer`."""
 
-    def __init__(self, shared: Shared, gateway: Gateway, name: str) -> None:
+    def __init__(self, shared: Shared, gateway: Gateway, callers: Callers) -> None:
         self._shared = shared
         self.gateway = gateway
         self.indexer = Indexer(gateway.run, gateway.new_id)
         self.turns = KeyTurns()
         self._commits = SharedCommits(shared, gateway, self._transact_together)
         self._listing = KeyListing(gateway, shared.context.cluster)
-        self._name = name
+        self._name = shared.name
         self._prefix = shared.keyspace.prefix.encode()
         self._pending: dict[Caller, None] = {}
-        self._answered: list[Caller] = []
+        self._callers = callers
         self._queues: dict[Hashable, deque[tuple[range_calls.Call, Caller]]] = {}
         self._is_stopped = False
         self._reply_count = self._outage_count = 0
@@ -167,8 +167,7 @@ class Clients:
         self._reply_count += 1
         self._outage_count += isinstance(reply, ReplyError) and reply.code in OUTAGE_CODES
         caller.complete(reply)
-        self._answered.append(caller)
-        self._shared.context.turn.ask()
+        self._callers.add(caller)
 
     def _record(self, began_at: int, request_count: int, names: Iterable[bytes]) -> None:
         timings, stages_ns = self._shared.context.timings, {"transaction": self._shared.now() - began_at}
@@ -188,18 +187,12 @@ class Clients:
             else ARGUMENT_BYTES_MAX - store_limits.OLD_ARGUMENT_BYTES_MAX
         )
 
-    def flush(self) -> None:
-        """Send the replies of this turn."""
-        answered, self._answered = self._answered, []
-        for caller in answered:
-            caller.flush()
-
     def stop(self) -> None:
         """Fail all pending requests, whose tasks are cancelled."""
         self._is_stopped = True
         for caller in list(self._pending):
             self._answer(caller, _STOPPED)
-        self.flush()
+        self._callers.flush()
 
     # -- Python clients --------
 

@@ -59,7 +59,7 @@ class RangesPart(KeyspacePart):
         self.replicas: dict[int, RangeReplica] = {}
         self.upkeeps: dict[int, Upkeep] = {}
         self.gateway = Gateway(self.shared, self.replicas)
-        self._clients = Clients(self.shared, self.gateway, name)
+        self._clients = Clients(self.shared, self.gateway, self.callers)
         self._joint_commits = SharedCommits(self.shared, self.gateway, commit_together)
         self._chores = Chores(self.shared, self._clients, self.replicas, lambda: self.is_moving_in)
         self._transfers = Transfers(self.shared, lambda range_id: self._spawn(self._start_when_durable(range_id)))
@@ -216,10 +216,6 @@ class RangesPart(KeyspacePart):
             if range_id in self.replicas:
                 self.replicas[range_id].end_turn()
         self.exchange.flush()
-
-    def flush_callers(self) -> None:
-        """Flush every caller that has new replies."""
-        self._clients.flush()
 
     def peer_lost(self, peer: NodeId) -> None:
         """End the requests to a peer, and wake the ranges that it led."""

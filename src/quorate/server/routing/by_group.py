@@ -31,48 +31,26 @@ from quorate.store import (
 _CROSS_SLOT: Final = ReplyError("CROSSSLOT", "Keys in request don't hash to the same slot")
 
 
-class _Gather:
-    """Combines the replies of several groups into one."""
+class _Share:
+    """Receives the reply of one group. The last share answers with the first error, or with the combined reply."""
 
-    def __init__(self, slot: Slot, count: int, combine: Callable[[list[Any]], Any]) -> None:
-        self._slot = slot
-        self._replies: dict[int, Any] = {}
-        self._count = count
-        self._combine = combine
+    defers_reads = False
 
-    def part(self, place: int) -> "_Share":
-        """Return the caller that receives the reply of one group."""
-        return _Share(self, place)
+    def __init__(
+        self, slot: Slot, combine: Callable[[list[Any]], Any], replies: dict[int, Any], place: int = 0, count: int = 1
+    ) -> None:
+        self._slot, self._combine, self._replies, self._place, self._count = slot, combine, replies, place, count
 
-    def take(self, place: int, reply: Any) -> None:
-        """Store one reply. When all have arrived, answer with the first error, or with the combined reply."""
-        self._replies[place] = reply
+    def complete(self, reply: Any) -> None:
+        self._replies[self._place] = reply
         if len(self._replies) == self._count:
-            replies = [self._replies[number] for number in range(self._count)]
-            errors = [reply for reply in replies if isinstance(reply, ReplyError)]
+            replies = [self._replies[place] for place in range(self._count)]
+            errors = [one for one in replies if isinstance(one, ReplyError)]
             self._slot.complete(errors[0] if errors else self._combine(replies))
 
     def flush(self) -> None:
-        """Pass on the combined reply if it is complete."""
         if self._slot.is_done:
             self._slot.flush()
-
-
-class _Share:
-    """Receives the reply of one group."""
-
-    __slots__ = ("_gather", "_place")
-    defers_reads = False
-
-    def __init__(self, gather: _Gather, place: int) -> None:
-        self._gather = gather
-        self._place = place
-
-    def complete(self, reply: Any) -> None:
-        self._gather.take(self._place, reply)
-
-    def flush(self) -> None:
-        self._gather.flush()
 
 
 class Router:
@@ -119,17 +97,16 @@ class Router:
             self._scan(command, slot)
             return
         combine = _first_present if opens_session else _combiner(command.args)
-        gather = _Gather(slot, self.group_count, combine)
+        replies: dict[int, Any] = {}
         self._draw_count += command.args[0] == b"RANDOMKEY"
         first = self._draw_count if command.args[0] == b"RANDOMKEY" else 0  # the groups take turns to be the first
         for place, send in enumerate(self._sends):
-            send(command, gather.part((place + first) % self.group_count))
+            send(command, _Share(slot, combine, replies, (place + first) % self.group_count, self.group_count))
 
     def _scan(self, command: Command, slot: Slot) -> None:
         """Scan one group after another. The cursor encodes the group."""
         place, inner = self._inner_scan(command)
-        gather = _Gather(slot, 1, lambda replies: self._next_cursor(replies[0], place))
-        self._sends[place](inner, gather.part(0))
+        self._sends[place](inner, _Share(slot, lambda replies: self._next_cursor(replies[0], place), {}))
 
     def _inner_scan(self, command: Command) -> tuple[int, Command]:
         """Return the group that a SCAN has reached, and the command for it. The first group refuses a bad cursor."""
@@ -160,7 +137,7 @@ class Router:
         commands = [scans[index][1] if index in scans else part for index, part in parts.items()]
         watches = [(watch.db, watch.key, watch.version) for watch in body.watches]
         inner = transaction(command.db, watches, commands, body.holds, is_atomic=body.is_atomic)
-        self._sends[place](replace(inner, key=command.key), _Gather(slot, 1, combine).part(0))
+        self._sends[place](replace(inner, key=command.key), _Share(slot, combine, {}))
         return True
 
     def _next_cursor(self, reply: Any, place: int) -> Any:
