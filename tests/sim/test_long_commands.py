@@ -130,6 +130,20 @@ def test_no_client_checkpoint_or_snapshot_gets_half_of_a_command(seed):
     run(seed, lambda cluster, connect: check_atomicity(cluster, connect, seed))
 
 
+def test_the_invariants_find_a_long_command_that_does_not_hold_back_entries(monkeypatch):
+    async def main(cluster, connect):
+        node = cluster.servers[1].node
+        raising = asyncio.create_task((await connect(0)).request(RAISE_ALL))
+        await node.context.until(lambda: node.first.state.slices.is_active, "no long command", interval_s=0.001)
+        with monkeypatch.context() as patch:
+            patch.setattr(node.first.group.applying, "is_suspended", False)
+            with pytest.raises(AssertionError, match="no entry is applied during a long command"):
+                node.check_invariants()
+        assert await raising == 1
+
+    run(1, main)
+
+
 def test_a_local_read_that_does_not_wait_is_found(monkeypatch):
     def read_at_once(self, command, caller):
         if command.args[0] == b"MGET":
