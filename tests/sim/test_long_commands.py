@@ -68,6 +68,39 @@ def test_a_command_that_outlasts_all_timeouts_costs_no_leader_request_or_lease(m
     run(1, main)
 
 
+class RawClient(asyncio.Protocol):
+    data = b""
+
+    def connection_made(self, transport):
+        self.write = transport.write
+
+    def data_received(self, data):
+        self.data += data
+
+
+def test_waiting_clients_that_asked_are_told_to_extend_their_timeouts(monkeypatch):
+    monkeypatch.setattr(long_commands, "_PAUSE_S", 0.3)
+    monkeypatch.setattr(slices, "PAUSE_ELEMENT_COUNT", 10)
+    hello, ask, get = b"HELLO 3\r\n", b"CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none\r\n", b"GET k0\r\n"
+
+    async def main(cluster, connect):
+        reply, clients = (await connect(0)).send(RAISE_ALL), []
+        await asyncio.sleep(1)
+        for request in (hello + ask + get, hello + get, ask + get, hello + ask, b"SCRIPT KILL\r\n"):
+            clients.append(RawClient())
+            await make_env(cluster.world.lab).streams.connect(cluster.address_of(1), lambda: clients[-1])
+            clients[-1].write(request)
+        await asyncio.sleep(5)
+        assert [one.data.count(b"MIGRATING") for one in clients] == [5, 0, 0, 0, 0]
+        assert clients[-1].data.startswith(b"-UNKILLABLE")
+        await reply
+        await asyncio.sleep(5)
+        assert clients[0].data.count(b"MIGRATING") == clients[0].data.count(b"MIGRATED")
+        assert clients[0].data.endswith(b"$1\r\n1\r\n")
+
+    run(1, main)
+
+
 def test_requests_outlast_the_checkpoint_after_a_long_write():
     async def main(cluster, connect):
         client, applying, is_held = await connect(0), cluster.live()[1].node.first.group.applying, [True]

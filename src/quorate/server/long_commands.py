@@ -76,6 +76,8 @@ class LongCommands:
         answered_count = self._group.reads.lane.answered_count
         self._waiting = {caller: count for caller, count in self._waiting.items() if count > answered_count}
         self._is_saving = self._is_saving and self._group.applying.is_held()
+        if self._group.applying.excused_ns:  # storing and freeing what a command has touched has long turns too
+            self._context.links.announce_busy()
         if self._task is not None or self._is_saving or self._state.slices.has_write:
             self._count()
         elif self._clock.now() > self._counted_at + self._group.config.request_timeout:

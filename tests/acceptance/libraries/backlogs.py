@@ -14,7 +14,7 @@ import redis
 
 LIBRARY, URL, COUNT = sys.argv[1], sys.argv[2], int(sys.argv[3])
 WORKED_COUNT = 50
-client = redis.Redis.from_url(URL, socket_timeout=900)
+client = redis.Redis.from_url(URL)
 
 
 def batches() -> Iterator[range]:
@@ -67,7 +67,7 @@ async def bullmq() -> list[object]:
         await worker.close()
         seen.append([ended, await queue.getJobCounts()])
 
-    options, seen = {"connection": f"{URL}?socket_timeout=900"}, []
+    options, seen = {"connection": URL}, []
     queue = Queue("q", options)
     later = await queue.add("later", 0, {"delay": 10**9})
     due = client.zscore("bull:q:delayed", later.id)
@@ -90,7 +90,7 @@ def celery() -> list[object]:
     from celery.contrib.testing.worker import start_worker
 
     app = Celery(broker=URL, backend=URL)
-    app.conf.update(broker_transport_options={"socket_timeout": 900}, worker_redirect_stdouts=False)
+    app.conf.update(worker_redirect_stdouts=False)
     done = []
 
     @app.task(name="double")

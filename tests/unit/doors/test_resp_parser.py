@@ -113,3 +113,12 @@ def test_limits_are_smaller_before_authentication():
 )
 def test_inline_words_are_split_as_redis_splits_them(line, words):
     assert split_inline(line) == words
+
+
+def test_a_wide_request_is_announced_and_its_size_is_known_without_a_pass_over_it(monkeypatch):
+    monkeypatch.delattr("quorate.doors.resp.parser.size_bytes")
+    calls = []
+    reader = parser(count_max=50_000, allows_long=lambda: calls.append(1))
+    for chunk in (b"*20000\r\n$3\r\nDEL\r\n", b"$1\r\nk\r\n"):
+        reader.feed(chunk)
+    assert (reader.held_bytes, len(calls)) == (104, 2)

@@ -29,6 +29,10 @@ from quorate.store import (
 _NOAUTH: Final = ReplyError("NOAUTH", "Authentication required.")
 # Sent by a browser when a web page makes it connect to this port. The connection is closed without a reply.
 _WEB_WORDS: Final = (b"POST", b"HOST:")
+# Another replica may already have finished the script, so no node can decide to undo it.
+_UNKILLABLE: Final = ReplyError(
+    "UNKILLABLE", "every node must finish the running command; a script that uses up its budget is stopped and undone"
+)
 _BLOCK_MS_MAX: Final = 10**12
 
 
@@ -186,6 +190,9 @@ def _begin(connection: Connection, request: Request, spec: CommandSpec) -> bool:
         if reply is not NO_REPLY:
             connection.reply(reply)
         connection.update_plain()
+        return True
+    if spec.name == "script" and request[1].upper() == b"KILL" and connection.server.has_long_command():
+        connection.reply(_UNKILLABLE)
         return True
     if connection.server.is_paused(is_write=spec.is_write):
         return False

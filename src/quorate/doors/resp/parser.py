@@ -47,13 +47,15 @@ _PIECE_COUNTS: Final = {b"*%d" % count: 2 * count + 2 for count in range(1, 64)}
 _LONG_ARRAYS: Final = [
     (kind, re.compile(re.escape(kind) + rb"\d{4}").search) for kind in (b"*", b"~", b">", b"|", b"%")
 ]
+_ARGUMENT_OVERHEAD_BYTES: Final = 50
+_SLOW_ARGUMENT_COUNT: Final = 10_000
 _FIRST_HEADER_BYTES_MAX: Final = 6
 _pack: Final[Callable[[Any], bytes]] = hiredis.pack_command
 
 
 def size_bytes(request: Request) -> int:
     """Return the approximate memory use of a request: n + 50 for an argument of n bytes."""
-    return sum(map(len, request)) + 50 * len(request)
+    return sum(map(len, request)) + _ARGUMENT_OVERHEAD_BYTES * len(request)
 
 
 def parse_length(digits: bytes) -> int | None:
@@ -79,7 +81,8 @@ class RequestParser:
         request_bytes_max: maximum total bytes of the arguments of one request, at least `bulk_bytes_max`.
         native: whether hiredis may be used.
         allows_long: called when an argument above `OLD_ARGUMENT_BYTES_MAX` begins and when it is complete; returns
-            whether the cluster accepts it.
+            whether the cluster accepts it. Also called for each chunk of a request with very many arguments, which
+            keeps a node as busy.
     """
 
     __slots__ = (
@@ -141,7 +144,8 @@ class RequestParser:
     @property
     def held_bytes(self) -> int:
         """The approximate memory use of an incomplete request."""
-        return self.buffered_bytes + (size_bytes(self._arguments) if self._missing_count else 0)
+        parsed_bytes = self._argument_bytes + _ARGUMENT_OVERHEAD_BYTES * len(self._arguments)
+        return self.buffered_bytes + (parsed_bytes if self._missing_count else 0)
 
     def close(self) -> None:
         """Release buffered input and ignore all further input."""
@@ -237,6 +241,8 @@ class RequestParser:
                 return self._read_inline(buffer)
             if not self._read_array_header(buffer):
                 return None
+        if self._missing_count + len(self._arguments) > _SLOW_ARGUMENT_COUNT:
+            self._allows_long()
         while self._missing_count > 0:
             if not self._read_part(buffer):
                 return None

@@ -50,6 +50,7 @@ class Session:
         "task",
         "trace",
         "tracked",
+        "wants_maintenance",
         "watch_generation",
         "watch_pending_count",
         "watches",
@@ -60,6 +61,8 @@ class Session:
         self.name = b""
         self.library_name = b""
         self.library_version = b""
+        # CLIENT MAINT_NOTIFICATIONS.
+        self.wants_maintenance = False
         # Slow work for the current request / the last request that was written to the trail.
         self.task: asyncio.Task[Any] | None = None
         self.recorded: Request | None = None

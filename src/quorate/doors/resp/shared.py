@@ -65,6 +65,9 @@ class SharedState(Generic[C]):
         self.is_witness: Callable[[], bool] = lambda: False
         # Whether the cluster has the format for long values.
         self.allows_long_values: Callable[[], bool] = lambda: True
+        # Whether a command runs in slices / whether requests may still be waiting because of one.
+        self.has_long_command: Callable[[], bool] = lambda: False
+        self.is_held_up: Callable[[], bool] = lambda: False
         self.notifications = Notifications(backend, self.pubsub, env.background)
         self.settings = Settings(self.config, self.notifications, self.timings)
         self.memory = ClientMemory(self.config)

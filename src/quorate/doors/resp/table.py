@@ -59,7 +59,7 @@ DOOR_COMMANDS: dict[bytes, DoorCommand] = {}
 STORE_COMMANDS: Final[dict[bytes, CommandSpec]] = {
     name: spec
     for spec in COMMANDS.values()
-    if "blocking" not in spec.flags and spec.name != "flushdb"
+    if "blocking" not in spec.flags and spec.name not in ("flushdb", "script")
     for name in (spec.upper_name, spec.upper_name.lower())
 }
 """The store commands that go to the store at once and unchanged, by name in upper and lower case. Others, and names

@@ -128,6 +128,14 @@ def _getname(connection: Connection, _args: list[bytes]) -> DoorReply:
     return _session(connection).name or None
 
 
+@client("MAINT_NOTIFICATIONS", -3, "Extends timeouts during long commands: CLIENT MAINT_NOTIFICATIONS ON|OFF.")
+def _maintenance(connection: Connection, args: list[bytes]) -> DoorReply:
+    if args[2].upper() not in (b"ON", b"OFF") or len(args) % 2 == 0:  # its options are about moves to other addresses
+        return _SYNTAX
+    connection.get_session().wants_maintenance = args[2].upper() == b"ON"
+    return OK
+
+
 @client("SETINFO", 4, "Sets the name or version of the client library: CLIENT SETINFO LIB-NAME|LIB-VER text.")
 def _setinfo(connection: Connection, args: list[bytes]) -> DoorReply:
     if not is_name(args[3]):
