@@ -4,17 +4,19 @@ import contextlib
 import os
 import signal
 
+import psutil
 import pytest
 
 import quorate.sync
 from quorate.services import JobFailed
 from tests.contract.test_django import wait_until
 from tests.contract.test_worker_command import Command
+from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SHOP = """
-import asyncio, contextlib, multiprocessing, os, re, signal, subprocess, sys, threading, time
+import asyncio, contextlib, ctypes, multiprocessing, os, re, signal, subprocess, sys, threading, time
 import quorate
 from quorate.services import step, workflow
 
@@ -29,6 +31,12 @@ def wait():
     print("waiting in", os.getpid(), flush=True)
     while not os.path.exists("go"):
         time.sleep(0.02)
+
+def spin():
+    re.match("(a+)+b", "a" * 99)
+
+def start_daemon():
+    subprocess.run("test -f daemon || { sleep 200 & echo $! > daemon; }", shell=True, env={}, start_new_session=True)
 
 def child():
     import psutil
@@ -47,8 +55,15 @@ def run(job):
     exec(job.payload)
     return os.getpid()
 
-app.queue("plain", attempts=1, keep_results="1h").worker()(run)
+app.queue("plain", attempts=1, keep_results="1h").worker(lease=6)(run)
 app.queue("timed", attempts=1, keep_results="1h").worker(timeout=0.5)(run)
+app.queue("brief", attempts=1, keep_results="1h").worker(timeout=0.5, lease=2)(run)
+app.queue("patient", attempts=1, keep_results="1h").worker(timeout=600, lease=8)(run)
+
+@app.queue("blocking", attempts=1, keep_results="1h").worker(timeout=0.5, lease=8)
+async def block(job):
+    run(job)
+
 barrier = threading.Barrier(50)
 
 @app.queue("async", attempts=1, keep_results="1h").worker(concurrency=50)
@@ -66,7 +81,7 @@ async def persist(job=None):
 app.queue("deaf", attempts=1, keep_results="1h").worker(timeout=0.5)(persist)
 on_gpu = step(workers="gpu")(lambda: 1)
 STEPS = [step(attempts=1, timeout=timeout)(one) for timeout in (0.5, 600) for one in (hang, hang_in_thread)]
-STEPS.append(step(attempts=1, timeout=0.5)(persist))
+STEPS += map(step(attempts=1, timeout=0.5), (persist, spin))
 
 @workflow
 async def stuck(number: int):
@@ -75,6 +90,12 @@ async def stuck(number: int):
 app.workflows(stuck)
 app.steps(on_gpu)
 """
+
+
+def is_running(process_id):
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return psutil.Process(process_id).status() != psutil.STATUS_ZOMBIE
+    return False
 
 
 @pytest.fixture
@@ -128,12 +149,37 @@ def test_hung_functions_fail_with_their_stacks_after_the_others_have_finished(st
     assert " in persist" in deaf.steps()[0].error.message
 
 
+@pytest.mark.parametrize(
+    "case",
+    search(
+        [
+            ("brief", "ctypes.PyDLL(None).sleep(600)", "kept the GIL beyond its timeout.* in run"),
+            ("patient", "spin()", "kept the GIL until its lease ran out.* in match.* in spin"),
+            ("blocking", "hang()", "blocked the event loop beyond its timeout.* in hang.* in block"),
+        ],
+        quick_count=1,
+    ),
+)
+def test_a_job_that_freezes_its_process_fails_once_with_its_stack_and_leaves_no_daemon(start, tmp_path, case):
+    (name, code, error), (command, db) = case, start()
+    other = db.queue("plain" if name == "brief" else "patient")
+    other_id = other.put("start_daemon(); wait()")
+    command.until("waiting in")
+    with pytest.raises(JobFailed, match=f"(?s)TimeoutError: the function {error}"):
+        db.queue(name).result(db.queue(name).put(f"os.mkdir('once'); {code}"), timeout=60)
+    wait_until(lambda: not is_running(int((tmp_path / "daemon").read_text())))
+    (tmp_path / "go").touch()
+    assert other.result(other_id, timeout=60)
+
+
 @pytest.mark.soak
-def test_a_function_that_keeps_the_interpreter_ends_its_process(start):
-    command, db = start()
-    db.queue("timed").put("re.match('(a+)+b', 'a' * 99)")
-    command.until("in match")
-    command.until("starting another one")
+def test_a_step_that_freezes_its_process_fails_with_its_stack(start):
+    @quorate.services.workflow
+    async def stuck(number: int): ...
+
+    run = start()[1].start(stuck, 5)
+    wait_until(lambda: run.status() == "failed")
+    assert " in spin" in run.steps()[0].error.message
 
 
 def test_a_process_is_replaced_after_its_jobs_and_above_its_memory(start):

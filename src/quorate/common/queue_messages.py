@@ -53,6 +53,11 @@ def result_key(queue: bytes, job_id: int) -> bytes:
     return b"%bresult:%d" % (parts_prefix(queue), job_id)
 
 
+def hang_key(queue: bytes, name: bytes) -> bytes:
+    """Return the key with the error of a job or step that has frozen its worker; see `workers/freezes.py`."""
+    return b"%bhung:%b" % (parts_prefix(queue), name)
+
+
 def blob_prefix(queue: bytes) -> bytes:
     """Return the prefix of the keys of large payloads; see `services/objects/payloads.py`."""
     return parts_prefix(queue) + b"objects:"
@@ -179,6 +184,13 @@ class TakenWithNotes(Taken):
     undeclared: Limits | None = None
     # Of the store before the step. The step has answered all calls of the worker up to this revision.
     revision: int = 0
+
+
+class TakenWithFirsts(TakenWithNotes):
+    """The reply to a step. From format 4."""
+
+    # Delivered jobs that no worker has had before. It lists only those with a key.
+    first_ids: list[int] = []
 
 
 class Found(Struct, array_like=True):

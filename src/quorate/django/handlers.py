@@ -2,6 +2,10 @@
 
 From the beginning of that block until the handler returns, the thread has a connection on the handler's transaction.
 Django's commit there only keeps the rows for the worker, so the functions of `on_commit` are passed on with them.
+
+The commit includes the handler's result, so the decorators above `atomic` return before it. One of them may release a
+lock, and the next holder must see the rows. So a block below decorators begins only when those that have ended below
+the same decorators have committed.
 """
 
 import contextlib
@@ -9,7 +13,7 @@ import contextvars
 import functools
 import inspect
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, transaction
@@ -24,8 +28,8 @@ log = logging.getLogger("quorate.workers")
 T = TypeVar("T")
 
 # The blocks around the running handler, and what ends when it returns.
-_handler: Final[contextvars.ContextVar[tuple[Sequence[Any], contextlib.ExitStack] | None]] = contextvars.ContextVar(
-    "quorate_atomic_handler", default=None
+_handler: Final[contextvars.ContextVar[tuple[Mapping[Any, list[str]], contextlib.ExitStack] | None]] = (
+    contextvars.ContextVar("quorate_atomic_handler", default=None)
 )
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
 _OWN_STATE: Final = (
@@ -38,7 +42,7 @@ _OWN_STATE: Final = (
 )
 
 
-def joining(function: Callable[..., T], blocks: Sequence[Any]) -> Callable[..., T]:
+def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Callable[..., T]:
     """Return a function for a worker, given the objects of its decorators `atomic`. Other callers notice no change."""
     for block in blocks:
         block._recreate_cm = functools.partial(_entered, block)  # what a ContextDecorator enters at each call
@@ -70,11 +74,25 @@ def _entered(block: Any) -> Iterator[None]:
                 ending = handler[1]
             except _joined_sources.OtherClusterError as error:
                 _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
+        decorators = handler[0][block] if handler and ending else []
+        if decorators:
+            with wrapper.wrap_database_errors:
+                _joined_sources.await_commits(wrapper.connection, decorators)
         with block:
             yield
+            if is_outermost and wrapper._is_joined and not (wrapper.needs_rollback or wrapper.closed_in_transaction):
+                _prepare_commit(wrapper, decorators)
         if ending is not None and not wrapper.closed_in_transaction:
             # What other decorators write or enqueue from now on may depend on these rows, so it commits with them.
             ending.push(joined.pop_all())
+
+
+def _prepare_commit(wrapper: Any, decorators: list[str]) -> None:
+    """Raise the error of a deferred constraint where Django would, so that only this block is undone."""
+    with wrapper.wrap_database_errors:
+        if _joined_sources.may_violate_constraint(wrapper.connection):
+            wrapper.check_constraints()
+        _joined_sources.promise_commit(wrapper.connection, decorators)
 
 
 @functools.cache

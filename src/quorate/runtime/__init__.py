@@ -6,7 +6,7 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.runtime.certificates import Certificates, following_context
-    from quorate.runtime.children import keep_from_children, kill_children, separate_children
+    from quorate.runtime.children import keep_from_children, kill_children, new_process_mark, separate_children
     from quorate.runtime.clock import RealClock
     from quorate.runtime.crowded_clock import CrowdedClock
     from quorate.runtime.directory import (
@@ -65,6 +65,7 @@ __all__ = [
     "lock_entrance",
     "make_certificates",
     "new_loop",
+    "new_process_mark",
     "no_thread",
     "plain_pem",
     "process_usage",

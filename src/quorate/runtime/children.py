@@ -3,6 +3,8 @@
 import contextlib
 import fcntl
 import os
+import resource
+import secrets
 import signal
 import socket
 import threading
@@ -14,6 +16,10 @@ _SIGNALS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 _forking: Final = threading.local()
 _is_separating: Final = threading.Event()
+# RLIMIT_LOCKS, which Linux has ignored since 2.4.25. All descendants inherit its value, whatever their session, parent
+# or environment becomes, and other processes of the user can read it. So a random value marks those of one worker.
+_MARK_LIMIT: Final = 10
+_MARK_MIN: Final = 1 << 62
 
 
 def _identity(descriptor: int) -> tuple[int, int]:
@@ -28,8 +34,15 @@ def keep_from_children(descriptor: int) -> None:
             _sockets[descriptor] = _identity(descriptor)
 
 
-def separate_children() -> None:
-    """From now on, reset the children of fork(). On Linux, also kill the process group when this process ends."""
+def new_process_mark() -> int:
+    """Return a number that stands for a worker process and its descendants."""
+    return _MARK_MIN + secrets.randbelow(_MARK_MIN - 1)
+
+
+def separate_children(mark: int) -> None:
+    """From now on, reset the children of fork(). On Linux, also mark them, and kill the process group at the end."""
+    with contextlib.suppress(AttributeError, ValueError, OSError):
+        resource.prlimit(0, _MARK_LIMIT, (mark, resource.RLIM_INFINITY))
     process_id = os.getpid()
     _is_separating.set()
 
@@ -71,9 +84,23 @@ def _reset() -> None:
     os.close(nothing)
 
 
-def kill_children() -> None:
-    """Kill the other members of the process group that this process leads. Only Linux lists them."""
-    for path in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            if (other := int(path.name)) != os.getpid() == os.getpgid(other):
-                os.kill(other, signal.SIGKILL)
+def _is_child(process_id: int, mark: int) -> bool:
+    with contextlib.suppress(OSError, AttributeError):
+        return resource.prlimit(process_id, _MARK_LIMIT)[0] == mark or (
+            _is_separating.is_set() and os.getpgid(process_id) == os.getpid()
+        )
+    return False
+
+
+def kill_children(mark: int) -> None:
+    """Kill the other processes with a mark; in a worker, also those of its process group. Only Linux lists them."""
+    assert mark >= _MARK_MIN, "unrelated processes do not have it"
+    seen = {os.getpid()}
+    while True:  # they may have forked meanwhile
+        others = {int(path.name) for path in Path("/proc").glob("[0-9]*")} - seen
+        seen |= others
+        if not (children := [one for one in others if _is_child(one, mark)]):
+            return
+        for child in children:
+            with contextlib.suppress(OSError):
+                os.kill(child, signal.SIGKILL)

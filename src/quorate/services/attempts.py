@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeVar
 
-from quorate.client import Transaction, fork_count
+from quorate.client import Held, Transaction, fork_count
 
 T = TypeVar("T")
 
@@ -32,6 +32,9 @@ class Overseer(Protocol):
     def on_end(self, attempt: "WorkAttempt") -> None:
         """Forget an attempt."""
 
+    def on_run(self, attempt: "WorkAttempt | None") -> None:
+        """Note the attempt whose code the calling thread runs from now on."""
+
 
 class WorkAttempt:
     """One call of a function of the user. Times are those of the event loop."""
@@ -39,6 +42,9 @@ class WorkAttempt:
     ends_at = cancelled_at = math.inf
     # Where it hung, to be appended to its error. An overseer sets it before it cancels `waits`.
     hang = ""
+    # If it has a time limit: the key for its error in case it freezes the process, and the lease of its work.
+    hang_key = b""
+    held: Held | None = None
     is_open = False
     overseer: Overseer | None = None
     coroutine: "DroppableCoroutine | None" = None
@@ -57,15 +63,25 @@ class WorkAttempt:
         self.thread_ids[own := threading.get_ident()] = None
         try:
             with ForkBoundary():
-                return function(*args)
+                return self.run_overseen(function, *args)
         finally:
             self.thread_ids.pop(own, None)
+
+    def run_overseen(self, function: Callable[..., T], *args: object) -> T:
+        """Call a function, and take the blame if it freezes the process."""
+        if self.overseer is None or not (self.hang_key and self.is_open):
+            return function(*args)
+        self.overseer.on_run(self)
+        try:
+            return function(*args)
+        finally:
+            self.overseer.on_run(None)
 
     def droppable(self, call: Awaitable[T]) -> Awaitable[T]:
         """Return the call of its function in a form that an overseer can give up."""
         if self.overseer is None or not asyncio.iscoroutine(call):
             return call
-        self.coroutine = DroppableCoroutine(call)
+        self.coroutine = DroppableCoroutine(call, self.run_overseen)
         return self.coroutine
 
     def note_wait(self, future: asyncio.Future[Any]) -> None:
@@ -87,7 +103,8 @@ class WorkAttempt:
 class DroppableCoroutine:
     """Behaves like a coroutine, but can leave one that catches every cancellation."""
 
-    def __init__(self, inner: Any) -> None:
+    def __init__(self, inner: Any, run: Callable[..., Any]) -> None:
+        self._run = run
         self._inner, self._task, self._is_dropped = inner, asyncio.current_task(), False
 
     def __getattr__(self, name: str) -> Any:
@@ -97,12 +114,12 @@ class DroppableCoroutine:
         return self
 
     def __next__(self) -> Any:
-        return self._inner.send(None)
+        return self._run(self._inner.send, None)
 
     def throw(self, *error: Any) -> Any:
         """Raise an error in the coroutine; after `drop`, in its caller."""
         if not (self._is_dropped and self._task):
-            return self._inner.throw(*error)
+            return self._run(self._inner.throw, *error)
         self._task.uncancel()  # so that it counts as the cancellation that was ignored
         raise asyncio.CancelledError
 
@@ -148,11 +165,15 @@ def uncommitted() -> WorkAttempt | None:
 def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None = None) -> Callable[..., T]:
     """Return a handler, or its `caller`. If it has Django's `atomic`, that block commits with the acknowledgement."""
     layer: Any = getattr(function, "func", function)  # of a partial
-    blocks = []
+    # Each block, with the modules of the decorators above it.
+    blocks, above = dict[Any, list[str]](), list[str]()
     while hasattr(layer, "__wrapped__"):
-        if getattr(layer, "__globals__", {}).get("__name__") == "contextlib":
-            found = (cell.cell_contents for cell in layer.__closure__)
-            blocks += [one for one in found if "django.db.transaction" in (k.__module__ for k in type(one).__mro__)]
+        module = getattr(layer, "__globals__", {}).get("__name__", type(layer).__module__)
+        found = [cell.cell_contents for cell in layer.__closure__] if module == "contextlib" else []
+        if own := [one for one in found if "django.db.transaction" in (k.__module__ for k in type(one).__mro__)]:
+            blocks[own[0]] = sorted(above)
+        elif not module.startswith("quorate."):
+            above.append(module)
         layer = layer.__wrapped__
     if blocks:  # by name, because this layer does not depend on Django
         caller = importlib.import_module("quorate.django.handlers").joining(caller or function, blocks)

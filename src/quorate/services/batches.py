@@ -4,7 +4,7 @@ from collections.abc import AsyncIterable, Iterable
 from typing import Any, Self
 
 from quorate.common import queue_messages
-from quorate.kernel.errors import QuorateError, TooLarge
+from quorate.kernel.errors import QuorateError, TooLarge, UsageError
 from quorate.services.objects.payloads import encode_large
 from quorate.services.values import PAYLOAD_BYTES_MAX
 
@@ -36,6 +36,8 @@ class PayloadBatch(list[bytes]):
     @classmethod
     def _limited(cls, payloads: Any) -> Any:
         """Return a QuerySet of Django with a LIMIT, because it fetches all rows for the first one."""
+        if isinstance(payloads, str | bytes | bytearray | memoryview):
+            raise UsageError(f"payloads must be several values, got one {type(payloads).__name__}; put it into a list")
         is_query = hasattr(payloads, "_result_cache") and hasattr(payloads, "as_manager")
         return payloads[: cls.count_max + 1] if is_query and payloads._result_cache is None else payloads
 

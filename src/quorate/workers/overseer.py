@@ -4,8 +4,8 @@ Only the end of its process ends a thread, and work must not be handed on while 
 keeps its work until all others have ended. Then its threads get an exception for the case that they ever continue, its
 programs are killed, its failure is reported, and the process exits.
 
-A function that blocks the event loop or keeps the GIL would stop all of that. For it, the timer of `faulthandler`,
-which needs neither, prints the stacks and ends the process.
+A function that blocks the event loop or keeps the GIL would stop all of that. The supervisor finds most of these
+(`freezes.py`). For the others, the timer of `faulthandler` prints the stacks and ends the process.
 """
 
 import asyncio
@@ -23,11 +23,11 @@ from typing import Any, Final
 
 from quorate.runtime import kill_children, process_usage
 from quorate.services import attempts
+from quorate.workers.freezes import LOOK_S, BoardWriter
 from quorate.workers.supervisor import KILL_AFTER_S, WorkerOptions
 
 log = logging.getLogger("quorate.worker")
 
-_LOOK_S: Final = 0.25
 _MEASURE_S: Final = 0.01
 _OVERDUE_S_MAX: Final = 5.0
 _FRAME_COUNT_MAX: Final = 40
@@ -36,10 +36,12 @@ _FRAME_COUNT_MAX: Final = 40
 class Overseer:
     """See the module. `retire` makes the process finish its work and end; `stop` gives that a time limit."""
 
-    def __init__(self, options: WorkerOptions, retire: Callable[[str], None], stop: Callable[[], None]) -> None:
+    def __init__(
+        self, options: WorkerOptions, board: BoardWriter, retire: Callable[[str], None], stop: Callable[[], None]
+    ) -> None:
         self.left_count = options.job_count_max or sys.maxsize
         self.has_abandoned = False
-        self._options, self._retire, self._stop = options, retire, stop
+        self._options, self._board, self._retire, self._stop = options, board, retire, stop
         # How long an attempt may continue after its cancellation, and after its time limit.
         self._cancelled_s = max(options.grace_s, 1)
         self._overdue_s = min(self._cancelled_s, _OVERDUE_S_MAX)
@@ -61,6 +63,10 @@ class Overseer:
         del self._attempts[attempt]
         if self._options.memory_mib_max:
             self._measure(attempt.loop.time())
+
+    def on_run(self, attempt: attempts.WorkAttempt | None) -> None:
+        """Note the attempt whose code the calling thread runs from now on."""
+        self._board.show(attempt, self._overdue_s)
 
     def _replace(self, reason: str) -> None:
         self.left_count = -1
@@ -85,7 +91,8 @@ class Overseer:
         loop, hung, were_alone = asyncio.get_running_loop(), list[attempts.WorkAttempt](), False
         try:
             while True:
-                await asyncio.sleep(_LOOK_S)
+                await asyncio.sleep(LOOK_S)
+                self._board.note_loop()
                 now, known = loop.time(), set(hung)
                 self._guard(max(now, min((one.ends_at for one in self._attempts), default=math.inf)), now)
                 if self._options.memory_mib_max and self._attempts:
@@ -116,8 +123,8 @@ class Overseer:
             for wait in list(attempt.waits):
                 wait.cancel()
             if attempt.coroutine is not None:
-                attempt.loop.call_later(_LOOK_S, attempt.coroutine.drop)
-        kill_children()
+                attempt.loop.call_later(LOOK_S, attempt.coroutine.drop)
+        kill_children(self._options.mark)
 
 
 def _memory_bytes() -> float:
@@ -130,7 +137,7 @@ def _describe(attempt: attempts.WorkAttempt) -> str:
     frames, own = sys._current_frames(), list[Any]()
     if frame := next(filter(None, map(frames.get, list(attempt.thread_ids))), None):
         own += takewhile(
-            lambda pair: pair[0].f_code is not attempts.WorkAttempt.call.__code__, traceback.walk_stack(frame)
+            lambda pair: pair[0].f_code is not attempts.WorkAttempt.run_overseen.__code__, traceback.walk_stack(frame)
         )
     waiting: Any = None if frame else attempt.coroutine
     while awaiting := getattr(waiting, "cr_frame", None):

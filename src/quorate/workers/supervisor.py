@@ -23,8 +23,9 @@ import msgspec
 
 from quorate.api.asynchronous import connect
 from quorate.kernel.errors import QuorateError, UsageError, from_code
-from quorate.runtime import report_ready
+from quorate.runtime import kill_children, new_process_mark, report_ready
 from quorate.services import backlog
+from quorate.workers.freezes import DUMP_SIGNAL, BoardReader, store_hangs
 from quorate.workers.reloading import SourceFiles
 from quorate.workers.scaling import Scaling
 
@@ -56,6 +57,9 @@ class WorkerOptions(msgspec.Struct, frozen=True):
     memory_mib_max: int = 0
     # The names of `step(workers=…)` that it runs, beside those in `only`.
     steps: tuple[str, ...] = ()
+    # For one process: the mark of its children, and the errors of frozen predecessors that it has to store.
+    mark: int = 0
+    hangs: dict[bytes, str] = {}
 
     @property
     def is_scaling(self) -> bool:
@@ -64,7 +68,7 @@ class WorkerOptions(msgspec.Struct, frozen=True):
 
 
 class Workload(msgspec.Struct):
-    """What the supervisor needs to read the backlog of an app."""
+    """What the supervisor needs to reach the cluster of an app, and to read its backlog."""
 
     # Empty for an embedded store.
     url: str
@@ -106,6 +110,7 @@ class _Supervisor:
         self._slots: list[_Slot] = []
         # From the process that has started last.
         self._workload: Workload | None = None
+        self._unstored_hangs: dict[bytes, str] = {}
         # Ends the current processes, for good or for a reload.
         self._ending = asyncio.Event()
         self._is_stopping = self._has_been_ready = self._has_killed = False
@@ -260,12 +265,14 @@ class _Supervisor:
         """Run a process; return its report, and a sentence about its end."""
         ours, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=ours, limit=1 << 24)
-        with theirs, contextlib.closing(writer):
-            args = ("-m", "quorate.workers.worker_process", str(theirs.fileno()), msgspec.json.encode(self._options))
+        with theirs, contextlib.closing(writer), contextlib.closing(BoardReader()) as board:
+            options = msgspec.structs.replace(self._options, mark=new_process_mark(), hangs=self._unstored_hangs)
+            self._unstored_hangs, passed = {}, (theirs.fileno(), board.descriptor)
+            args = ("-m", "quorate.workers.worker_process", *map(str, passed), msgspec.json.encode(options))
             try:
                 # With -P, the files of the app cannot hide modules that are imported before it.
                 process = await asyncio.create_subprocess_exec(
-                    sys.executable, "-P", *args, pass_fds=[theirs.fileno()], start_new_session=True
+                    sys.executable, "-P", *args, pass_fds=passed, start_new_session=True
                 )
             except OSError as cause:
                 return Report(text := f"a process cannot be started: {cause}"), text
@@ -276,17 +283,32 @@ class _Supervisor:
             reading = asyncio.create_task(self._read_report(reader, process.pid, slot))
             retiring = asyncio.create_task(_retire(slot, writer))
             replacing = asyncio.create_task(self._replace(reading, reader, process.pid, slot))
+            watching = asyncio.create_task(_end_if_frozen(reading, board, process))
             status = await process.wait()
+            watching.cancel()
             replacing.cancel()
             retiring.cancel()
             del self._processes[process]
             with contextlib.suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
+            kill_children(options.mark)
             await asyncio.wait([reading], timeout=1)  # a child of the process may have kept the socket open
             report = None if reading.cancel() else reading.result()
+            if report and report.workload and (hangs := board.hangs()):
+                log.error("process %d was ended, because %s", process.pid, *hangs.values())
+                await self._store_hangs(report.workload, hangs)
         how = f"was ended by signal {-status}" if status < 0 else f"has exited with status {status}"
         report = report or Report(f"a process {how} while it started")
         return report, f"process {process.pid} " + (how if report.is_ready else f"did not start: {report.text}")
+
+    async def _store_hangs(self, workload: Workload, hangs: dict[bytes, str]) -> None:
+        """Store errors, or leave that to the next process."""
+        if workload.url:
+            with contextlib.suppress(QuorateError, OSError):
+                async with asyncio.timeout(KILL_AFTER_S), connect(workload.url, **workload.login) as db:
+                    await store_hangs(db, hangs)
+                    return
+        self._unstored_hangs |= hangs
 
     async def _replace(
         self, reading: asyncio.Task[Report | None], reader: asyncio.StreamReader, process_id: int, slot: _Slot
@@ -315,7 +337,8 @@ class _Supervisor:
         if report.is_ready:
             log.info("process %d runs %s", process_id, report.text)
             if (
-                report.workload
+                self._options.is_scaling
+                and report.workload
                 and report.workload.anchor
                 and not self._workload
                 and not self._options.process_count_min
@@ -326,6 +349,16 @@ class _Supervisor:
                 self._has_been_ready = True
                 report_ready()
         return report
+
+
+async def _end_if_frozen(
+    reading: asyncio.Task[Report | None], board: BoardReader, process: asyncio.subprocess.Process
+) -> None:
+    if (report := await asyncio.shield(reading)) and report.workload:
+        await board.find_culprit(process.pid, may_lose_lease=bool(report.workload.url))
+        _send(process, DUMP_SIGNAL)
+        await asyncio.sleep(_POLL_S)  # the app may have a handler of its own
+        _send(process, signal.SIGKILL)
 
 
 async def _retire(slot: _Slot, writer: asyncio.StreamWriter) -> None:

@@ -20,9 +20,10 @@ from typing import Final
 import msgspec
 
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.runtime import drain_output, keep_from_children, new_loop, separate_children, unblock_output
+from quorate.runtime import drain_output, keep_from_children, kill_children, new_loop, separate_children, unblock_output
 from quorate.services import Client, attempts, backlog
 from quorate.workers.app import App
+from quorate.workers.freezes import BoardWriter, store_hangs
 from quorate.workers.overseer import Overseer
 from quorate.workers.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 
@@ -84,14 +85,14 @@ async def _describe(app: App, db: Client, options: WorkerOptions) -> Workload:
     actors = [name for kind, name in app._select(options.only) if kind == "actor"]
     anchor = f"calls to actors ({', '.join(actors)}) go directly to a process, and cannot start one" if actors else ""
     login = {name: str(value) for name, value in connection.login.items() if value}
-    return Workload(connection.cluster_url, login, await backlog.work_sources(db), anchor)
+    return Workload(connection.cluster_url, login, await backlog.work_sources(db) if options.is_scaling else [], anchor)
 
 
 async def _follow_supervisor(
     app: App, db: Client, options: WorkerOptions, supervisor: socket.socket, retired: Future[str]
 ) -> None:
     """Report the start. When the process is no longer needed, finish its work, and then end it."""
-    workload = await _describe(app, db, options) if options.is_scaling else None
+    workload = await _describe(app, db, options)
     is_exclusive = app._connection.directory is not None or app._has_fixed_port
     text = ", ".join(_names(app, options))
     _report(supervisor, Report(text, is_ready=True, workload=workload, is_exclusive=is_exclusive))
@@ -125,6 +126,8 @@ async def _serve(
         # managers send it to the supervisor and to its processes.
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        with contextlib.suppress(QuorateError):  # then they count as crashes
+            await store_hangs(db, options.hangs)
         db.extensions[attempts.OVERSEER] = overseer
         db.spawn(overseer.run(), "oversee the attempts")
         async with app.work(only=_names(app, options), grace=options.grace_s):
@@ -137,40 +140,41 @@ def _report(supervisor: socket.socket, report: Report) -> None:
         supervisor.sendall(msgspec.json.encode(report) + b"\n")
 
 
-def _outlive(supervisor: socket.socket, grace_s: float, retired: Future[str]) -> None:
+def _outlive(supervisor: socket.socket, options: WorkerOptions, retired: Future[str]) -> None:
     """Wait until the supervisor is gone, and then do what it would have done to stop this process."""
     with contextlib.suppress(OSError):
         while supervisor.recv(1):
             _retire(retired, "")
     os.kill(os.getpid(), signal.SIGTERM)
-    time.sleep(grace_s + KILL_AFTER_S)
+    time.sleep(options.grace_s + KILL_AFTER_S)
+    kill_children(options.mark)
     os.killpg(0, signal.SIGKILL)
 
 
-def _end_children(supervisor_id: int) -> None:
+def _end_children(supervisor_id: int, mark: int) -> None:
     """End the programs that jobs have started, unless the supervisor still lives and will do it."""
     if os.getppid() != supervisor_id and os.getpgrp() == os.getpid():
         drain_output()
+        kill_children(mark)
         os.killpg(0, signal.SIGKILL)
 
 
 def main() -> int:
-    """Run with a socket to the supervisor and the options as arguments; return the exit status."""
+    """Run with a socket to the supervisor, a board and the options as arguments; return the exit status."""
     supervisor = socket.socket(fileno=int(sys.argv[1]))
     supervisor.set_inheritable(False)
-    options = msgspec.json.decode(sys.argv[2], type=WorkerOptions)
+    options = msgspec.json.decode(sys.argv[3], type=WorkerOptions)
+    board = BoardWriter(int(sys.argv[2]))
     del sys.argv[1:]
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # all processes share it, and must not write parts of lines
             stream.reconfigure(line_buffering=True, write_through=False)
     unblock_output()
-    atexit.register(_end_children, os.getppid())  # before those of the app, so it runs after them
+    atexit.register(_end_children, os.getppid(), options.mark)  # before those of the app, so it runs after them
     retired = Future[str]()
-    threading.Thread(
-        target=_outlive, args=(supervisor, options.grace_s, retired), name="supervisor", daemon=True
-    ).start()
-    overseer = Overseer(options, partial(_retire, retired), partial(_stop, supervisor))
-    separate_children()
+    threading.Thread(target=_outlive, args=(supervisor, options, retired), name="supervisor", daemon=True).start()
+    overseer = Overseer(options, board, partial(_retire, retired), partial(_stop, supervisor))
+    separate_children(options.mark)
     keep_from_children(supervisor.fileno())
     try:
         app = _prepare(options)

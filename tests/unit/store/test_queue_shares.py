@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from quorate.common.queue_messages import NewJob
+from quorate.common.queue_messages import NewJob, hang_key
 from quorate.store.queues.shares import PATIENCE_MS, shares_of
 from tests.searches import search
-from tests.unit.store.test_queues import Cluster, Worker, put_args
+from tests.unit.store.test_queues import QUEUE, Cluster, Worker, put_args
 
 
 def waiting(cluster, count):
@@ -84,3 +84,21 @@ def test_a_key_that_is_put_during_its_job_runs_once_more_with_the_last_payload(i
     assert (worker.end(1, verdict=verdict), worker.taken.deliveries[0].payload) == ([2], b"3")
     assert (worker.end(2, verdict=verdict), cluster.put(key=b"k")) == ([], [2])
     assert put_again(cluster, b"4") == worker.take() == [3]
+
+
+@pytest.mark.parametrize("key", [b"", b"k"])
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize(("number", "taken"), [(3, [1, 2]), (4, [2])])
+def test_a_job_that_froze_its_worker_fails_once_from_format_4(key, is_late, number, taken):
+    cluster = Cluster()
+    cluster.store.format = cluster.replica.format = number
+    first, second = Worker(cluster), Worker(cluster)
+    assert cluster.put(key=key) + cluster.put() == first.take()
+    assert first.taken.first_ids == ([1] if key and number == 4 else [])
+    if is_late:
+        first.crash()
+    cluster.run(b"SET", hang_key(QUEUE, b"1"), b"here")
+    first.crash()
+    assert second.take() == taken
+    cluster.wall_ms += 1_000
+    assert (sorted(taken + second.take()), second.taken.first_ids) == ([1, 2], [])

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.common.queue_messages import NewJob, Outcome, Policy, Put, Step, Taken, Verdict, worker_tenure
+from quorate.common.queue_messages import NewJob, Outcome, Policy, Put, Step, TakenWithFirsts, Verdict, worker_tenure
 from quorate.kernel import LogIndex, NodeId
 from quorate.server.raft_recovery import founding_mark, open_state
 from quorate.store import Command, MemoryBase, ReplyError, queue_counts, transaction
@@ -52,8 +52,8 @@ class Cluster:
 
 
 class Worker:
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.name = cluster, b"%d" % cluster.store.applied_index
+    def __init__(self, cluster: Cluster, name: bytes = b"") -> None:
+        self.cluster, self.name = cluster, name or b"%d" % cluster.store.applied_index
         self.tenure = worker_tenure(QUEUE, self.name)
         self.epoch = cluster.run(b"QUORATE.TAKE", self.tenure, b"me", b"1000")
         cluster.run(b"QUORATE.ATEND", self.tenure, b"%d" % self.epoch, b"QUORATE.QLEAVE", QUEUE, self.name)
@@ -66,7 +66,7 @@ class Worker:
         reply = self.cluster.run(b"QUORATE.QSTEP", QUEUE, msgspec.msgpack.encode(step))
         if is_lost or isinstance(reply, str):
             return reply
-        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=Taken)
+        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=TakenWithFirsts)
         self.steps |= {job.id: self.number for job in self.taken.deliveries}
         return [job.id for job in self.taken.deliveries]
 

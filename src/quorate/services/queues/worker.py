@@ -39,7 +39,7 @@ _IDLE_S_MAX: Final = 30.0
 # Jobs that are started in one turn of the loop. The tasks of more would cause garbage collections.
 _START_COUNT: Final = 64
 _UNOBSERVED: Final = contextlib.nullcontext()
-_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithNotes)
+_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithFirsts)
 
 running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
 """In a handler and all that it starts: the task of its job."""
@@ -78,6 +78,8 @@ class Job(Generic[T]):
     _is_in_doubt: bool = field(default=False, init=False, repr=False)
     # Whether the handler runs again after a conflict.
     _is_repeated: bool = field(default=False, init=False, repr=False)
+    # Whether the queue has said that no handler has had this job before.
+    _is_first: bool = field(default=False, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
     # Gets the error of a failed attempt, also that of its commit or its time limit.
     _on_failure: Callable[[BaseException], Awaitable[None]] | None = field(default=None, init=False, repr=False)
@@ -306,7 +308,7 @@ class _Shift:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
-        await self._start_jobs(taken.deliveries, taken.wall_ms / 1000)
+        await self._start_jobs(taken.deliveries, taken.wall_ms / 1000, set(taken.first_ids))
         self._report_step()
         if worker.concurrency or self._tasks:
             wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
@@ -317,7 +319,7 @@ class _Shift:
                     await worker.wake.wait()
             self._is_resting = False
 
-    async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float) -> None:
+    async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float, first_ids: set[int]) -> None:
         """Start the jobs of the last step. Short ones finish meanwhile, and are reported in the next step."""
         step = self._number
         for first in range(0, len(deliveries) or 1, _START_COUNT):
@@ -325,11 +327,11 @@ class _Shift:
                 self._outcomes += [messages.Outcome(one.id, step, "conflict") for one in deliveries[first:]]
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
-                work = self._run_job(delivery, step, taken_at)
+                work = self._run_job(delivery, step, taken_at, is_first=delivery.id in first_ids)
                 self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
             await asyncio.sleep(0)
 
-    def _follow_notes(self, taken: messages.TakenWithNotes) -> None:
+    def _follow_notes(self, taken: messages.TakenWithFirsts) -> None:
         for delivered, job in self._jobs.items() if taken.cancelled else ():
             if job.id in taken.cancelled and not job.is_cancelled:
                 job.is_cancelled = True
@@ -343,7 +345,7 @@ class _Shift:
             log.warning(notice, self._worker.title, taken.undeclared)
         self._undeclared = taken.undeclared
 
-    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithNotes:
+    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithFirsts:
         self._number += 1
         epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
         step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
@@ -361,7 +363,7 @@ class _Shift:
             self._worker.wake.set()
         return taken
 
-    async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float) -> None:
+    async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float, *, is_first: bool) -> None:
         acknowledgement = (b"QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
 
         def begin() -> Transaction:
@@ -389,6 +391,7 @@ class _Shift:
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
                     job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
+                    job._is_first, is_first = is_first, False
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
                     except QuorateError as refusal:
@@ -468,6 +471,7 @@ class _Shift:
         if (timeout_s := self._worker.timeout_s) is None:
             async with calls:
                 return await self._worker.handler(job)
+        calls.hang_key, calls.held = messages.hang_key(self._queue.key, b"%d" % job.id), self._held
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
         job._remaining = lambda: max(0.0, ends_at - now() / SECOND)

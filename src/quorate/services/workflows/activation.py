@@ -261,8 +261,14 @@ class Activation:
                 self._defer(tx, call._event("delayed", error=STOPPED, delay_s=0.0))
             await self._commit(tx)
         elif calls:
-            self._interpreter.apply(failure(calls[0], INTERRUPTED.to_exception()))
+            hang = await self._transaction().get(self._hang_key(calls[0]))
+            error = TimeoutError(hang.decode(errors="replace")) if hang else INTERRUPTED.to_exception()
+            may_retry = not hang or isinstance(error, calls[0].step.retry_on)
+            self._interpreter.apply(failure(calls[0], error, may_retry=may_retry))
             await self._checkpoint(self._transaction())
+
+    def _hang_key(self, call: Call[Any]) -> bytes:
+        return self._records.hang_key(self._info.address, call.path, call._attempt)
 
     async def _wait(self) -> None:
         if self._timer is None:
@@ -546,6 +552,7 @@ class Activation:
             elif call._attempt > 1:
                 running.pulse.inherited = await self._read_progress(call)
             running.has_begun = True
+            running.pulse.attempt.hang_key, running.pulse.attempt.held = self._hang_key(call), self._job.held
             run, path = self._info.address, call.path
             if self._interpreter.workflow._runs_sent_steps and self._info.parent:
                 run, path = self._info.parent

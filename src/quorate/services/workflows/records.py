@@ -100,6 +100,10 @@ class Records:
         """Return the key of the reply to an update. A watch of the run's state also covers it."""
         return self.key(run.id, "run") + _digest(run, key)
 
+    def hang_key(self, run: Address, path: str, attempt: int) -> bytes:
+        """Return the key with the error of an attempt that has frozen its worker."""
+        return messages.hang_key(self.queue.key, _digest(run, f"{path} {attempt}"))
+
     def _heartbeat_key(self, run: Address, name: str) -> bytes:
         return self.key(run.id, "progress") + _digest(run, name)
 

@@ -123,7 +123,8 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
     _current.set(Attempt(run.id, key_of(run, path), call._attempt, own, original, loop, pulse, db))
     current_work.set(f"workflow {run.workflow}")
     args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
-    calls = pulse.attempt = ExecutorCalls(loop, _current.get(), step.timeout_s)
+    calls = ExecutorCalls(loop, _current.get(), step.timeout_s)
+    calls.hang_key, calls.held, pulse.attempt = pulse.attempt.hang_key, pulse.attempt.held, calls
     try:
         with observe(f"workflow.{call.kind}", step.name):
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.

@@ -3,6 +3,7 @@
 import contextlib
 import contextvars
 import itertools
+import sqlite3
 import time
 import weakref
 from collections.abc import Iterator
@@ -11,9 +12,14 @@ from typing import Any, Final
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import attempts
+from quorate.sql.concurrent.commits import check_references
+from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S
 from quorate.sql.concurrent.participant import RowParticipant
+from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.databases.errors import Deadlock, LockTimeout, StatementTimeout
 from quorate.sql.databases.joined_connection import JoinedDatabase
 from quorate.sql.databases.sessions import Runner
+from quorate.sqlcore import messages
 
 joined_attempt: Final[contextvars.ContextVar[attempts.WorkAttempt | None]] = contextvars.ContextVar(
     "quorate_joined_attempt", default=None
@@ -96,3 +102,49 @@ def reuse(attempt: attempts.WorkAttempt, name: object) -> tuple[JoinedDatabase, 
         attempt.tx.tx_in(keyspace)
     attempt.tx.enlist(store, RowParticipant(owner, driver, owner.finish_rows, attempt.tx))
     return connection, until
+
+
+def may_violate_constraint(connection: JoinedDatabase) -> bool:
+    """Return whether the rows violate a deferred constraint in their snapshot. Unlike the commit, it takes no locks."""
+
+    def check(tx: RowTransaction) -> bool:
+        if tx.space.log and not tx.writes_pages:
+            tx.space.move(tx.space.head)
+        try:
+            check_references(tx)
+        except sqlite3.IntegrityError:
+            return True
+        return False
+
+    return connection._driver is not None and bool(connection._owner.finish_rows(check))
+
+
+def _request_for(names: list[str], mode: int) -> messages.LockRequest:
+    # Keys of rows, because there a transaction that waits does not delay further sharers.
+    return messages.LockRequest(keys={messages.row_key("\2promises", name): mode for name in names})
+
+
+def promise_commit(connection: JoinedDatabase, names: list[str]) -> None:
+    """Make `await_commits` with one of these sorted names wait until the transaction has ended."""
+    if names and connection._driver is not None:
+        connection._owner.finish_rows(lambda tx: tx.has_turn or tx.locks.ask(_request_for(names, messages.SHARE)))
+
+
+def await_commits(connection: JoinedDatabase, names: list[str]) -> None:
+    """Wait for the promised commits. It gives up after a while, because their handlers may wait for this one."""
+    if (driver := connection._driver) is None or driver.tx is None or driver.tx.has_turn:
+        return
+
+    def wait(tx: RowTransaction) -> None:
+        trail_count = len(tx.locks.trail)
+        own_s, driver.clock.timeout_s = driver.clock.timeout_s, DEADLOCK_AFTER_S
+        driver.clock.start()
+        try:
+            with contextlib.suppress(Deadlock, LockTimeout, StatementTimeout):
+                tx.locks.ask(_request_for(names, messages.LOCK))
+        finally:
+            driver.clock.timeout_s = own_s
+            driver.clock.stop()
+        tx.locks.release(trail_count)
+
+    connection._owner.finish_rows(wait)

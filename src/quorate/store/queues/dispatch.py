@@ -13,6 +13,7 @@ from typing import Final
 from quorate.common.queue_messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
+    ERROR_BYTES_MAX,
     REMOTE_WORKER,
     Declared,
     Delivery,
@@ -21,7 +22,9 @@ from quorate.common.queue_messages import (
     Outcome,
     Step,
     Taken,
+    TakenWithFirsts,
     TakenWithNotes,
+    hang_key,
     worker_tenure,
 )
 from quorate.common.reply import CommandError
@@ -63,7 +66,7 @@ class Dispatch(Jobs):
         for outcome in self._finish_bundled(step.worker, step.outcomes):
             self.settle(step.worker, outcome)
         share = self._share_of(step)
-        deliveries = self._deliver(step, seat, share)
+        deliveries, first_ids = self._deliver(step, seat, share)
         seat.step, seat.is_leaving = step.number, step.is_last
         seat.free_count, seat.alarm_ms = step.free_count - len(deliveries), 0
         if seat.free_count and (due_ms := self._unattended_due_ms()):
@@ -71,9 +74,9 @@ class Dispatch(Jobs):
         if share < step.free_count:
             seat.alarm_ms = min(filter(None, (seat.alarm_ms, header.now_ms + PATIENCE_MS)))
         wait_ms = max(0, seat.alarm_ms - header.now_ms) if seat.alarm_ms else None
-        return self._with_notes(Taken(deliveries, wait_ms, self.space.store.stamp_ms), step.worker, declared)
+        return self._with_notes(Taken(deliveries, wait_ms, self.space.store.stamp_ms), step.worker, declared, first_ids)
 
-    def _with_notes(self, taken: Taken, worker: bytes, declared: Declared | None) -> Taken:
+    def _with_notes(self, taken: Taken, worker: bytes, declared: Declared | None, first_ids: list[int]) -> Taken:
         if self.space.store.format < 3:
             return taken
         cancelled = [int.from_bytes(item) for item, mark in self.running.read(worker).items() if mark == _CANCELLED]
@@ -81,8 +84,8 @@ class Dispatch(Jobs):
         if limiting := self.header.limiting:
             own = Limits(declared.queue or Limit(), declared.group or Limit()) if declared else Limits()
             undeclared = None if own == limiting.limits else limiting.limits
-        revision = self.space.store.revision
-        return TakenWithNotes(taken.deliveries, taken.wait_ms, taken.wall_ms, cancelled, undeclared, revision)
+        fields = taken.deliveries, taken.wait_ms, taken.wall_ms, cancelled, undeclared, self.space.store.revision
+        return TakenWithFirsts(*fields, first_ids) if first_ids else TakenWithNotes(*fields)
 
     def _seat_for(self, step: Step) -> Seat:
         """Return the seat of a worker, or a new one. Raise CommandError if the step must not be applied."""
@@ -131,14 +134,18 @@ class Dispatch(Jobs):
         share = self._shares(count, own | self._takers() | own)[0]
         return share if share < count else step.free_count
 
-    def _deliver(self, step: Step, seat: Seat, share: int) -> list[Delivery]:
-        running = self.running[step.worker]
+    def _deliver(self, step: Step, seat: Seat, share: int) -> tuple[list[Delivery], list[int]]:
+        running, first_ids = self.running[step.worker], []
         count = max(0, min(share, BATCH_COUNT_MAX - len(running)))
         deliveries = [] if self.header.limiting or self.header.counts["suspect"] else self._deliver_bundled(step, count)
         count, size_bytes = count - len(deliveries), sum(len(one.payload) for one in deliveries)
         jobs = self._within_limits(seat, count) if self.header.limiting else self._first(seat, count)
         for job in jobs:
             self.detach(job)
+            if job.step and self._maybe_fail_as_hung(job):  # its lease ended before the error was stored
+                continue
+            if job.given.key and not job.step and self.space.store.format >= 4:
+                first_ids.append(job.id)
             if job.state == "suspect":
                 seat.suspect = job.id
             job.worker, job.step = step.worker, step.number
@@ -152,7 +159,7 @@ class Dispatch(Jobs):
         if limiting := self.header.limiting:
             limiting.starts.add(limiting.limits.queue, len(deliveries), self.header.now_ms)
             self.groups.refresh(self.header.now_ms)
-        return deliveries
+        return deliveries, first_ids
 
     def _deliver_bundled(self, step: Step, count: int) -> list[Delivery]:
         """Deliver the first ready jobs while they are in bundles. It does the same as `_deliver`, with fewer calls."""
@@ -160,6 +167,8 @@ class Dispatch(Jobs):
         for item in islice(ready.items(), count if self.header.counts["ready"] else 0):
             job_id = int.from_bytes(field := item[-8:])
             if (job := bundles[number := job_id // ID_COUNT].get(job_id)) is None:
+                break
+            if job.step and self._hang_of(job):
                 break
             job.state, job.worker, job.step = "running", step.worker, step.number
             running[field], bundles.changed[number] = b"", None
@@ -238,7 +247,7 @@ class Dispatch(Jobs):
     def leave(self, worker: bytes, *, is_unheard: bool = False) -> None:
         """Remove a worker and return its jobs to the queue."""
         for job in self._running(worker):
-            if not self._maybe_take_back(job):
+            if not self._maybe_take_back(job) or self._maybe_fail_as_hung(job):
                 continue
             if self.header.seats[worker].is_leaving or (is_unheard and self._maybe_excuse(job)):
                 self.admit(job)
@@ -248,6 +257,17 @@ class Dispatch(Jobs):
             else:
                 self.fail(job, b"the worker crashed or lost its lease")
         del self.header.seats[worker]
+
+    def _hang_of(self, job: Record) -> bytes:
+        entry = self.space.find(hang_key(self.key, b"%d" % job.id)) if self.space.store.format >= 4 else None
+        return entry.value if entry and isinstance(entry.value, bytes) else b""
+
+    def _maybe_fail_as_hung(self, job: Record) -> bool:
+        """Fail the attempt of a detached job, if it is known to have frozen its worker."""
+        if error := self._hang_of(job):
+            self.space.delete(hang_key(self.key, b"%d" % job.id))
+            self.fail(job, (b"TimeoutError: " + error)[:ERROR_BYTES_MAX])
+        return bool(error)
 
     def _maybe_excuse(self, job: Record) -> bool:
         """Return whether to forget that a job has lost its worker in an outage. The job may also be its cause."""
