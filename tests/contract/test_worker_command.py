@@ -137,7 +137,7 @@ def test_a_process_writes_whole_lines_although_python_is_unbuffered(tmp_path, mo
 def test_a_failed_first_start_ends_the_command_with_its_cause(tmp_path):
     with contextlib.closing(Command(tmp_path, "missing:app")) as command:
         assert "there is no module 'missing'" in command.rest()
-        assert command.process.wait(60) == 1
+        assert command.process.wait(60) == 2
 
 
 @pytest.mark.parametrize(

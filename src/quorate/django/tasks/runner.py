@@ -6,12 +6,13 @@ import copy
 import functools
 import os
 import socket
+import sqlite3
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
-from django.db import close_old_connections, reset_queries
+from django.db import IntegrityError, close_old_connections, reset_queries
 from django.utils.module_loading import import_string
 
 from quorate.api import BorrowedLoop
@@ -85,7 +86,7 @@ class _Attempt:
 
     async def run(self) -> None:
         job = self._job
-        stored = await self._patiently(lambda: read_progress(self._queue, job.payload.id))
+        stored = None if job._is_first else await self._patiently(lambda: read_progress(self._queue, job.payload.id))
         progress = self._progress = stored or self._progress
         if progress.outcome == "SUCCESSFUL":
             return
@@ -130,7 +131,7 @@ class _Attempt:
             raise TimeoutError("the task has returned after its timeout or cancellation")
         progress.outcome, progress.finished_at = "SUCCESSFUL", time.time()
         if job._tx is None:
-            self._loop.run(self._save())
+            self._loop.run(self._save_and_end())
             job._on_failure = None
             self._announce()
         else:
@@ -152,6 +153,8 @@ class _Attempt:
     def _fail_after(self, error: BaseException) -> None:
         """Store the error of a commit or a time limit. Receivers of the signal find it in `sys.exc_info`."""
         try:
+            if isinstance(cause := error.__cause__, sqlite3.IntegrityError):
+                raise IntegrityError(*cause.args) from cause
             raise error
         except BaseException:  # noqa: BLE001
             self._record_failure(error)
@@ -188,6 +191,17 @@ class _Attempt:
                 (first or self._progress).store_in(tx, self._queue, self._job.payload.id, self._backend.keep_s)
 
         await self._patiently(write)
+
+    async def _save_and_end(self) -> None:
+        """Store the outcome. If the acknowledgement can go with it, the worker needs no further request."""
+        job, self._is_saved = self._job, True
+        try:
+            async with self._db.transaction(while_held=job.held) as tx:
+                tx.execute(*job._acknowledgement)
+                self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
+            job._is_acknowledged = True
+        except (*OUTAGES, Fenced):
+            await self._save()
 
     async def _patiently(self, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat a request. An outage must not use an attempt, as long as the lease lasts."""

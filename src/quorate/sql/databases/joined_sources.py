@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.client import Database
+from quorate.common.sql_errors import Deadlock, LockTimeout, StatementTimeout
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import attempts
 from quorate.sql.concurrent.commits import check_references
 from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S
 from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.databases.errors import Deadlock, LockTimeout, StatementTimeout
 from quorate.sql.databases.joined_connection import JoinedDatabase
 from quorate.sql.databases.sessions import Runner
 from quorate.sqlcore import messages

@@ -2,6 +2,7 @@ import contextlib
 import dataclasses
 import functools
 import queue
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -23,7 +24,7 @@ from quorate.django.tasks.runner import create_app
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 from quorate.services.workflows import signal, step, workflow
 
-SEEN = queue.Queue()
+SEEN, LOCK = queue.Queue(), threading.Lock()
 
 
 def values():
@@ -94,6 +95,28 @@ def audited(value):
     return Row.objects.create(value=value)
 
 
+def alone(function):
+    @functools.wraps(function)
+    def call(*args):
+        try:
+            with LOCK:
+                return function(*args)
+        except IntegrityError:
+            return "caught"
+        finally:
+            time.sleep(0.1)  # the next one gets the lock before this one commits
+
+    return call
+
+
+@base.task
+@alone
+@transaction.atomic
+def count_on(parent_id):
+    row = Row.objects.create(value=Row.objects.count())
+    Post.objects.create(row_id=parent_id or row.id)
+
+
 @base.task
 @transaction.atomic
 async def unprotected():
@@ -155,10 +178,12 @@ class Atomic(TransactionTestCase):
         assert (seen_by_others, SEEN.get_nowait()) == ([], ([1], "SUCCESSFUL"))
 
     def test_a_task_that_fails_or_rolls_back_leaves_no_rows(self):
-        errors = {"1 / 0": "ZeroDivision", "object()": "TypeError", "Post.objects.create(row_id=-1).id": "foreign key"}
+        errors = {"1 / 0": "ZeroDivision", "object()": "TypeError"}
         with working():
             for code, error in errors.items():
                 assert error.lower() in finished(pay.enqueue(code)).errors[0].traceback.lower()
+            (error,) = finished(pay.enqueue("Post.objects.create(row_id=-1).id")).errors
+            assert (error.exception_class, "foreign key" in error.traceback.lower()) == (IntegrityError, True)
             for code in ("transaction.set_rollback(True)", "connection.close()"):
                 assert finished(pay.enqueue(code)).status == "SUCCESSFUL"
         with options(TIMEOUT=1), working():
@@ -192,6 +217,12 @@ class Atomic(TransactionTestCase):
                 finished(task.enqueue(given))
         assert values() == [5, 6]
 
+    def test_the_lock_of_an_outer_decorator_protects_rows_and_it_catches_deferred_errors(self):
+        results = [count_on.enqueue(parent_id) for parent_id in (0, 0, -1, 0)]
+        with working():
+            assert [finished(one).return_value for one in results] == [None, None, "caught", None]
+        assert values() == [0, 1, 2]
+
     def test_an_async_def_is_refused(self):
         with working():
             assert finished(unprotected.enqueue()).errors[0].exception_class is UsageError
@@ -221,6 +252,19 @@ class Atomic(TransactionTestCase):
         with self.assertNumQueries(1) as queries:
             self.assertRaises(TooLarge, queue_of().put_many, Row.objects.values("id"))
         assert "LIMIT 1001" in queries[0]["sql"]
+
+    def test_put_many_refuses_a_single_string(self):
+        for call, given in [(queue_of().put_many, "abc"), (client().stream("s").append_many, b"abc")]:
+            self.assertRaisesMessage(UsageError, "put it into a list", call, given)
+
+    def test_a_plain_task_ends_with_its_outcome_and_reads_no_progress_at_first(self):
+        result = tasks.add_row.enqueue(1)
+        with (
+            mock.patch("quorate.django.tasks.runner.read_progress", side_effect=AssertionError),
+            mock.patch("quorate.django.tasks.runner._Attempt._announce", lambda _: SEEN.put(queue_of().counts().done)),
+            working(),
+        ):
+            assert (finished(result).status, SEEN.get(timeout=60)) == ("SUCCESSFUL", 1)
 
     def test_a_schedule_enqueues_its_task(self):
         entry, name = {"task": "probe.tasks.add_row", "every": "1s", "args": [7]}, "rows"
