@@ -20,3 +20,4 @@ TEMPLATES = [
     }
 ]
 ROOT_URLCONF = "probe.admin_pages"
+MIGRATION_MODULES = dict.fromkeys(CONTRIB)  # their final tables, without the history
