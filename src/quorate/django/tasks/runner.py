@@ -172,6 +172,8 @@ class _Attempt:
             progress.outcome, progress.finished_at = "FAILED", time.time()
         self._loop.run(self._save())
         if progress.outcome:
+            assert self._job._shift is not None, "a worker runs it"
+            self._loop.run(self._job._shift.drop_now(self._job, error))  # until then `get_result` says RUNNING
             self._announce()
         return bool(progress.outcome)
 

@@ -81,6 +81,7 @@ class Job(Generic[T]):
     # Whether the queue has said that no handler has had this job before.
     _is_first: bool = field(default=False, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
+    _shift: "_Shift | None" = field(default=None, init=False, repr=False)
     # Gets the error of a failed attempt, also that of its commit or its time limit.
     _on_failure: Callable[[BaseException], Awaitable[None]] | None = field(default=None, init=False, repr=False)
 
@@ -192,6 +193,10 @@ class Worker(Stoppable):
                 await asyncio.sleep(RETRY_S)
 
 
+def _error_text(error: BaseException) -> bytes:
+    return f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+
+
 class _Shift:
     """The work of a worker during one tenure."""
 
@@ -207,6 +212,7 @@ class _Shift:
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
+        self._step_ended = asyncio.Event()
         self._undeclared: messages.Limits | None = None
         # The revision of the store before the last step, and that of the queue's last call during the current one.
         self._stepped_revision = self._called_revision = 0
@@ -286,7 +292,17 @@ class _Shift:
                             self._worker.wake.set()
             await asyncio.sleep(RETRY_S)
 
+    async def drop_now(self, job: Job[Any], error: BaseException) -> None:
+        """Make a job a dead letter while its handler still runs. The queue ignores its later outcome."""
+        outcome = messages.Outcome(job.id, int(job._acknowledgement[-1]), "dropped", _error_text(error))
+        self._outcomes.append(outcome)
+        self._worker.wake.set()
+        while outcome in self._outcomes and not self._is_over:
+            self._step_ended.clear()
+            await self._step_ended.wait()
+
     def _report_step(self) -> None:
+        self._step_ended.set()
         on_stepped, self.on_stepped = self.on_stepped, None
         if on_stepped is not None:
             on_stepped()
@@ -391,7 +407,7 @@ class _Shift:
                     job = Job(delivery.id, payload, delivery.attempt, self._held, taken_at, begin)
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
                     job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
-                    job._is_first, is_first = is_first, False
+                    job._shift, job._is_first, is_first = self, is_first, False
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
                     except QuorateError as refusal:
@@ -426,7 +442,7 @@ class _Shift:
             return
         is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
         outcome.verdict = "dropped" if is_dropped else "failed"
-        outcome.error = f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+        outcome.error = _error_text(error)
         log.warning(
             "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
         )

@@ -19,7 +19,7 @@ from probe.check_tasks import finished, queue_of, working
 from probe.models import Post, Row
 from probe.threads import in_threads
 from quorate.django import client
-from quorate.django.tasks.framework import base, task_backends
+from quorate.django.tasks.framework import base, signals, task_backends
 from quorate.django.tasks.runner import create_app
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 from quorate.services.workflows import signal, step, workflow
@@ -222,6 +222,16 @@ class Atomic(TransactionTestCase):
         with working():
             assert [finished(one).return_value for one in results] == [None, None, "caught", None]
         assert values() == [0, 1, 2]
+
+    def test_a_receiver_of_task_finished_finds_the_failure_stored(self):
+        def look(task_result, **_):
+            SEEN.put(fill.get_result(task_result.id).status)
+
+        signals.task_finished.connect(look)
+        self.addCleanup(signals.task_finished.disconnect, look)
+        fill.enqueue(-1)
+        with working():
+            assert SEEN.get(timeout=60) == "FAILED"
 
     def test_an_async_def_is_refused(self):
         with working():
