@@ -1,20 +1,18 @@
 """A cluster of processes backs itself up, and one mistake is undone while it runs."""
 
-import os
 import re
 import signal
 import sqlite3
-import subprocess
-import sys
 import time
-from contextlib import closing
+from contextlib import ExitStack, chdir, closing
 
 import pytest
 from typer.testing import CliRunner
 
 import quorate.sync
 from quorate import sql
-from quorate.cli import backup
+from quorate.cli import app
+from quorate.kernel.errors import QuorateError
 from quorate.runtime.encryption import KeyRing, add_key
 from tests.contract.conftest import ADMIN_PASSWORD, RealCluster
 
@@ -37,13 +35,14 @@ log_every = "0.5s"
 
 def run(cluster, line, status=0):
     env = {"AT": cluster.at, "BACKUPS": "backups", "BACKUP_KEY": "key", "ADMIN_PASSWORD": ADMIN_PASSWORD}
-    env = os.environ | {f"QUORATE_{name}": value for name, value in env.items()}
-    command = [sys.executable, "-m", "quorate", *line.split()]
-    done = subprocess.run(
-        command, cwd=cluster.directory, env=env, capture_output=True, text=True, timeout=240, check=False
-    )
-    assert bool(done.returncode) == bool(status), done.stdout + done.stderr
-    return " ".join(done.stderr.split()) if status else done.stdout
+    env = {f"QUORATE_{name}": value for name, value in env.items()}
+    with ExitStack() as stack:  # in this process, because each command would spend most of its time on imports
+        stack.callback(signal.signal, signal.SIGTERM, signal.getsignal(signal.SIGTERM))
+        stack.enter_context(chdir(cluster.directory))
+        done = CliRunner().invoke(app, line.split(), env=env)
+    assert bool(done.exit_code) == bool(status), (done.output, done.exception)
+    assert not status or isinstance(done.exception, QuorateError), done.exception
+    return str(done.exception) if status else done.stdout
 
 
 def status_of(cluster):
@@ -107,10 +106,9 @@ def test_a_delete_is_found_and_undone(cluster, db, keyspace):
 
 
 def test_a_search_finds_what_has_just_happened(cluster, db):
-    env = {"QUORATE_BACKUPS": str(cluster.directory / "backups"), "QUORATE_BACKUP_KEY": str(cluster.directory / "key")}
     for key in ("slip:1", "slip:2", "slip:3"):
         db.execute("DEL", key)
-        assert f"DEL {key}" in CliRunner().invoke(backup.app, ["search", key], env=env).stdout
+        assert f"DEL {key}" in run(cluster, f"backup search {key}")
 
 
 def test_a_queue_a_bucket_and_a_prefix_come_back_under_new_names(cluster, db):

@@ -238,7 +238,7 @@ def test_nodes_of_the_first_release_and_of_today_refuse_each_other(root, caplog,
     ports, log = free_ports(3), root / "old.log"
     sentence = f"node {old} runs the first release, which gives some commands another meaning"
     config = write_config(root / "old.toml", first_data.cluster_settings(root / "cluster", old, ports))
-    environment = os.environ | environment_of(source_tree(FIRST, root / "tree"))
+    environment = os.environ | environment_of(source_tree(FIRST))
     command = [sys.executable, "-m", "quorate", "serve", "--config", str(config)]
     with log.open("w") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:
         try:

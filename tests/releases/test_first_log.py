@@ -42,8 +42,8 @@ sys.stdout.buffer.write(msgspec.msgpack.encode([asyncio.run(states(*run)) for ru
 
 
 @pytest.fixture(scope="module")
-def old_states(tmp_path_factory):
-    tree = source_tree(FIRST, tmp_path_factory.mktemp(FIRST))
+def old_states():
+    tree = source_tree(FIRST)
     return lambda runs: msgspec.msgpack.decode(run_python(tree, "-c", OLD_PROGRAM, input=msgspec.msgpack.encode(runs)))
 
 

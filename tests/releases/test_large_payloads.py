@@ -25,11 +25,11 @@ for data, kind in [(payload, typing.Any), (payload, list), (payload, str), (smal
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_the_last_release_reads_no_reference(tmp_path):
+def test_the_last_release_reads_no_reference():
     with quorate.sync.open(":memory:") as db:
         tx = db._inner.transaction()
         events = [Event("signalled", data=to_data("x" * size, "")) for size in (500_000, 600_000)]
         rows = [Records(db._inner, "w").to_row(tx, "id", event) for event in events]
     lines = b"\n".join([queue_messages.to_reference(b"0" * 32, 2_000_000), *rows])
-    output = run_python(source_tree(SECOND, tmp_path), "-c", READ, input=lines)
+    output = run_python(source_tree(SECOND), "-c", READ, input=lines)
     assert output.split() == [b"refused", b"refused", b"refused", b"read", b"refused"]

@@ -76,8 +76,8 @@ class Node:
 
 
 @pytest.fixture(scope="module")
-def previous(tmp_path_factory):
-    return source_tree(THIRD, tmp_path_factory.mktemp(THIRD))
+def previous():
+    return source_tree(THIRD)
 
 
 @pytest.fixture

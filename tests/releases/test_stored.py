@@ -57,7 +57,7 @@ def test_a_store_of_a_release_and_its_snapshot_get_the_newest_format(commit, old
             assert (await db.get("logged"), db.node.formats.current) == (b"kept", FORMAT)
         assert read_formats(directory)[1] == FORMAT
 
-    tree, old, new = source_tree(commit, tmp_path / "tree"), tmp_path / "old", tmp_path / "new"
+    tree, old, new = source_tree(commit), tmp_path / "old", tmp_path / "new"
     run_python(tree, "-c", OLD_PROGRAM, old)
     run_python(tree, "-m", "quorate", "snapshot", "save", old, tmp_path / "snapshot")
     assert read_formats(old) == (old_format, old_format)

@@ -283,7 +283,7 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_f
             await cluster.require_all_invoices()
             cluster.is_done = True
 
-    cluster, previous = Cluster(tmp_path, old_format), source_tree(commit, tmp_path / commit)
+    cluster, previous = Cluster(tmp_path, old_format), source_tree(commit)
     shelves = Shelves(cluster.redis[2], ranges_database=5)
     with contextlib.closing(cluster.children):
         asyncio.run(main())

@@ -3,7 +3,9 @@
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from quorate.lab.processes.programs import NotInstalled, program
 
@@ -12,15 +14,21 @@ ROOT = HERE.parents[1]
 FIRST, SECOND, THIRD = "cf03c0e", "08a2ed9", "b690474"
 
 
-def source_tree(commit, directory):
-    """Write the source of a commit to a new directory, and return that."""
+def source_tree(commit):
+    """Return a directory with the source of a commit. All tests share it, so that it is compiled only once."""
+    if (tree := ROOT / ".cache" / "releases" / commit).exists():
+        return tree
     command = [program("git", package="git"), "archive", commit, "src"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         raise NotInstalled(f"this clone lacks commit {commit}", package="a full clone")
-    directory.mkdir(exist_ok=True)
-    subprocess.run(["tar", "x"], cwd=directory, input=archive.stdout, check=True)
-    return directory
+    tree.parent.mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory(dir=tree.parent) as scratch:
+        subprocess.run(["tar", "x"], cwd=scratch, input=archive.stdout, check=True)
+        run_python(Path(scratch), "-c", "import quorate.cli, quorate.server")  # otherwise three nodes do it at once
+        with suppress(OSError):  # another worker was faster
+            Path(scratch).rename(tree)
+    return tree
 
 
 def environment_of(tree):

@@ -173,7 +173,7 @@ def under_load(cluster, events, tree, database):
 
 
 def test_no_acknowledged_write_is_lost(make_cluster, tmp_path, capsys):
-    cluster, old = make_cluster(3, extra=SETTINGS), source_tree(THIRD, tmp_path / "old")
+    cluster, old = make_cluster(3, extra=SETTINGS), source_tree(THIRD)
     (cluster.directory / "installed").symlink_to(old)
     for node in cluster.nodes.values():
         start(cluster, node)

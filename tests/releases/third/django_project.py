@@ -6,6 +6,7 @@ import pickle
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -158,28 +159,34 @@ def check_django(p: str, notes: dict[str, Any]) -> Checks:
         yield "task runs", run_tasks([notes["waiting task"]])[0].return_value, {"number": 2, "title": p}
 
 
-def run_django(action: str, phase: str, url: str, notes: Path) -> list[tuple[str, object, object]]:
-    """Write or verify a phase in a child process, and return its checks."""
+def run_django(action: str, phases: Sequence[str], url: str, stem: Path) -> list[tuple[str, object, object]]:
+    """Write or verify phases in a child process, and return their checks. The notes are in STEM-PHASE.json."""
     with tempfile.TemporaryDirectory() as project:
         for name, text in PROJECT.items():
             (Path(project) / name).write_text(text)
         paths = os.pathsep.join([project, *filter(None, sys.path)])
         variables = os.environ | {"DJANGO_SETTINGS_MODULE": "settings", "STORED_URL": url, "PYTHONPATH": paths}
-        command = [sys.executable, "-m", __name__, action, phase, notes]
+        command = [sys.executable, "-m", __name__, action, stem, *phases]
         subprocess.run(command, cwd=project, env=variables, timeout=5 * WAIT_S, check=True)
-        return [] if action == "write" else pickle.loads((Path(project) / "checks").read_bytes())
+        return pickle.loads((Path(project) / "checks").read_bytes())
 
 
-def main(action: str, phase: str, notes: str) -> None:
+def main(action: str, stem: str, *phases: str) -> None:
     import django
 
     django.setup()
-    if action == "write":
-        write_django(phase, found := {})
-        Path(notes).write_text(json.dumps(found))
-    else:
-        with deadline(2 * WAIT_S):
-            Path("checks").write_bytes(pickle.dumps([*check_django(phase, json.loads(Path(notes).read_text()))]))
+    checks = []
+    for phase in phases:
+        notes = Path(f"{stem}-{phase}.json")
+        if action == "write":
+            write_django(phase, found := {})
+            notes.write_text(json.dumps(found))
+        else:
+            with deadline(2 * WAIT_S):
+                checks += [
+                    (f"{phase}, {what}", *pair) for what, *pair in check_django(phase, json.loads(notes.read_text()))
+                ]
+    Path("checks").write_bytes(pickle.dumps(checks))
 
 
 if __name__ == "__main__":

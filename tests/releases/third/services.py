@@ -136,7 +136,7 @@ def check_jobs(site: Site) -> Checks:
         running.release()
         return "sent"
 
-    wait_until(lambda: queue.counts().done >= counts.done + 108)
+    wait_until(lambda: len(payloads) >= 108 and queue.counts().done >= counts.done + 108)
     worker.stop()
     expected = ["urgent", *range(100), "turn 1", "turn 2", "large", "with a row", "with a key in ranges"]
     yield "jobs run in order", payloads[:-2], expected

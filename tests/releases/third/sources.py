@@ -110,9 +110,7 @@ def fill(root: Path, phase: str, port: int, url: str) -> None:
         site, name = Site(db, phase, port, {}), "cluster" if url else "embedded"
         for write_kind in CLUSTER if url else EMBEDDED:
             if write_kind is write_running_job:
-                run_django(
-                    "write", phase, f"{url}/app" if url else django_url(root), root / f"{name}-django-{phase}.json"
-                )
+                run_django("write", [phase], f"{url}/app" if url else django_url(root), root / f"{name}-django")
                 if url:
                     after = ("--after", root / f"{PHASES[0]}.export") if phase == "log" else ()
                     run("backup", "export", "shop", root / f"{phase}.export", *after, "--at", f"127.0.0.1:{port + 1}")
@@ -188,9 +186,7 @@ class Sources(Verifier):
     """Each method `verify_SOURCE` opens the data in one way."""
 
     def check_django(self, writer: str, url: str) -> None:
-        for phase in PHASES:
-            notes = self.root / f"{writer}-django-{phase}.json"
-            self.count(f"{writer}, {phase}, Django", run_django("verify", phase, url, notes))
+        self.count(f"{writer}, Django", run_django("verify", PHASES, url, self.root / f"{writer}-django"))
 
     @contextlib.contextmanager
     def new_node(self, *restore: object) -> Iterator[Any]:
