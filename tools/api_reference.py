@@ -53,7 +53,7 @@ def signature(name: str, value: Any, *, is_method: bool = False) -> str:
         return name
     parameters = list(found.parameters.values())[is_method:]
     found = found.replace(parameters=parameters)
-    if inspect.isclass(value) or hasattr(value, "__wrapped__"):  # a wrapper returns something else than its original
+    if inspect.isclass(value) or (hasattr(value, "__wrapped__") and not hasattr(value, "__signature__")):
         found = found.replace(return_annotation=found.empty)
     text = re.sub(r"\b(?:quorate|typing|collections)(?:\.[a-z_]+)*\.| at 0x\w+", "", f"{name}{found}")
     text = text.replace("float | str | datetime.timedelta", "Span")

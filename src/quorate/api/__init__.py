@@ -13,9 +13,9 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.blocking.bridge import BorrowedLoop
     from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
     from quorate.api.blocking.objects import ObjectFile, SyncBucket, SyncUpload, SyncWideRows
-    from quorate.api.blocking.opening import connect_sync, join_sync, open_sync
+    from quorate.api.blocking.opening import connect_sync, join_sync, move_keys_sync, open_sync
     from quorate.api.blocking.queues import SyncJob
-    from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction, move_keys_sync
+    from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
     from quorate.api.blocking.sockets import Socket
     from quorate.api.blocking.store import SyncKeyspace, SyncTransaction
     from quorate.api.blocking.streams import SyncEvent

@@ -3,7 +3,8 @@
 import logging
 from pathlib import Path
 
-from quorate.api.blocking.bridge import blocking
+from quorate.api import SyncDatabase
+from quorate.api.blocking.bridge import blocking_function
 from quorate.backups.archiver import Archiver
 from quorate.backups.objects import open_objects
 from quorate.backups.repository import Repository
@@ -38,4 +39,4 @@ async def create_backup(
     return backup.number
 
 
-create_backup_sync = blocking(create_backup)
+create_backup_sync = blocking_function(create_backup, SyncDatabase)

@@ -17,7 +17,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 import google_crc32c
 
-from quorate.api.blocking.bridge import blocking
+from quorate.api import SyncRangeKeyspace
+from quorate.api.blocking.bridge import blocking_function
 from quorate.client import Moment, RangeKeyspace, RangeTransaction, format_time, to_time
 from quorate.common.keys import GARBAGE_ROWS, PAGES, is_page_row
 from quorate.kernel import Codec, describe_binary
@@ -245,5 +246,5 @@ async def write_rows(keyspace: RangeKeyspace, rows: list[Row], attempt: bytes = 
         await write_rows(keyspace, rows[len(rows) // 2 :], attempt)
 
 
-save_backup_sync = blocking(save_backup)
-restore_backup_sync = blocking(restore_backup)
+save_backup_sync = blocking_function(save_backup, SyncRangeKeyspace)
+restore_backup_sync = blocking_function(restore_backup, SyncRangeKeyspace)

@@ -1,6 +1,7 @@
 """The methods of `Client` that offer services. A new one must be named in `client.py` too."""
 
 import functools
+import inspect
 import ssl
 from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
@@ -35,20 +36,24 @@ A = TypeVar("A", bound=ActorBase)
 Args = TypeVarTuple("Args")
 
 
-def _factory(kind: Callable[Concatenate[Database, P], T]) -> Callable[Concatenate[Database, P], T]:
-    """Return a method that creates a service, with the arguments and the documentation of its class."""
+def factory(name: str, kind: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Return the method "Class.name" that creates a service, with the arguments and the documentation of its class."""
 
-    @functools.wraps(kind, updated=())
-    def create(db: Database, /, *args: P.args, **options: P.kwargs) -> T:
-        return kind(db, *args, **options)
+    @functools.wraps(kind, ("__doc__",), updated=())
+    def create(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        return kind(self, *args, **options)
 
+    first, *rest = inspect.signature(kind).parameters.values()
+    signature = inspect.Signature([inspect.Parameter("self", first.kind), *rest], return_annotation=kind)
+    vars(create).update(__signature__=signature)
+    create.__qualname__, create.__name__ = name, name.rpartition(".")[2]
     return create
 
 
 class ServiceMethods(Database):
     """`Client` takes these methods over, so they cannot use `super()`."""
 
-    queue = _factory(Queue)
+    queue = factory("Client.queue", Queue)
     queue_names = queue_names
     every = every
     unschedule = unschedule
@@ -59,8 +64,8 @@ class ServiceMethods(Database):
     config = config
     flags = flags
     cells = cells
-    objects = _factory(Bucket)
-    wide_rows = _factory(WideRows)
+    objects = factory("Client.objects", Bucket)
+    wide_rows = factory("Client.wide_rows", WideRows)
 
     def rate_limit(
         self, name: str, count: int, *, per: Span = 1, burst: int | None = None, wait: Span = 0, fail_open: bool = False
@@ -124,7 +129,7 @@ class ServiceMethods(Database):
 
     serve = serve
     expose = expose
-    release = _factory(Release)
+    release = factory("Client.release", Release)
 
     def service(self, name: str, *, zone: str = "") -> Service:
         """Return a registered service, the same object every time. Calls prefer the instances in `zone`."""

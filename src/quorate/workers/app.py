@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from operator import methodcaller
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.queues import SyncJob
@@ -15,20 +15,11 @@ from quorate.client import CLOSE_GRACE_S
 from quorate.kernel.errors import UsageError
 from quorate.services import Actor, AnyWorkflow, Client, Plan, Span, Workflow, to_seconds
 from quorate.services import workflows as _workflows
+from quorate.services.methods import factory
 from quorate.workers.connection import Connection
 from quorate.workers.declared import AppQueue, AppStream, asynchronous
 
-P = ParamSpec("P")
-T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
-
-
-def _factory(kind: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    @functools.wraps(kind, updated=())
-    def create(app: Any, /, *args: P.args, **options: P.kwargs) -> T:
-        return kind(app, *args, **options)
-
-    return create
 
 
 class App:
@@ -58,7 +49,7 @@ class App:
         """The client for plain functions in any thread. The first use connects."""
         return self._connection.blocking()
 
-    queue = _factory(AppQueue)
+    queue = factory("App.queue", AppQueue)
 
     def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> AppStream:
         """Return an event stream; see `Stream`."""

@@ -5,9 +5,10 @@ import functools
 import inspect
 import threading
 import weakref
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import CancelledError, Future, wait
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from types import FunctionType, GenericAlias
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_args
 
 from quorate.api.blocking.sockets import SocketPool
 from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
@@ -18,6 +19,8 @@ from quorate.services import refuse_in_workflow, running_loop
 
 P = ParamSpec("P")
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+W = TypeVar("W", bound="Twin[Any]")
 
 _CLOSED_DURING_CALL = "the database was closed during the call, which may have happened"
 
@@ -222,6 +225,48 @@ class Twin(Generic[T]):
         self._loop = loop
         self._inner = inner
 
+    def __init_subclass__(cls, **options: Any) -> None:
+        """Name the derived methods after their class, as `def` does."""
+        super().__init_subclass__(**options)
+        for name, method in vars(cls).items():
+            if type(method) is FunctionType and vars(method).pop("_is_unnamed", False):
+                method.__module__, method.__qualname__ = cls.__module__, f"{cls.__qualname__}.{name}"
+
+
+def like(original: Callable[..., Any], *, returns: object = None, **kinds: object) -> Callable[[F], F]:
+    """Like `functools.wraps`, for a synchronous method, whose result and some of whose parameters have other types."""
+
+    def describe(method: Any) -> Any:
+        functools.update_wrapper(method, original)._is_unnamed = True
+        method.__doc__ = method.__doc__ and method.__doc__.replace("`async with", "`with").replace(
+            "runs `async ", "runs `"
+        )
+        if returns or kinds or original.__code__.co_varnames[0] != "self":  # a signature costs time at the import
+            found = inspect.signature(original)
+            first, *rest = found.parameters.values()
+            rest = [one.replace(annotation=kinds.get(one.name, one.annotation)) for one in rest]
+            _sign(method, [inspect.Parameter("self", first.kind), *rest], returns or found.return_annotation)
+        return method
+
+    return describe
+
+
+def _sign(function: Any, parameters: list[inspect.Parameter], returns: object) -> None:
+    function.__signature__ = inspect.Signature(parameters, return_annotation=returns)
+    function.__annotations__ = {one.name: one.annotation for one in parameters if one.annotation is not one.empty}
+    function.__annotations__["return"] = returns
+
+
+def exported(function: F, original: Callable[..., Any], *, returns: object = None, **kinds: object) -> F:
+    """Do as `like` does, for a function of `quorate.sync`. Pickle finds it there, for `map_reduce`."""
+    functools.update_wrapper(function, original)
+    function.__module__ = "quorate.sync"
+    function.__name__ = function.__qualname__ = original.__name__.rstrip("_")
+    found = inspect.signature(original)
+    parameters = [one.replace(annotation=kinds.get(one.name, one.annotation)) for one in found.parameters.values()]
+    _sign(function, parameters, returns or found.return_annotation)
+    return function
+
 
 def finished(result: T) -> T:
     """Return the result of the body of a transaction. Raise UsageError if its code would run after the commit."""
@@ -238,7 +283,7 @@ def finished(result: T) -> T:
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     """Return the synchronous version of an asynchronous method, with the same arguments and documentation."""
 
-    @functools.wraps(method)
+    @like(method)
     def run(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         result: T = self._loop.run(method(self._inner, *args, **options))
         return result
@@ -246,10 +291,34 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> C
     return run
 
 
+def blocking_function(
+    function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], kind: type[W]
+) -> Callable[Concatenate[W, P], T]:
+    """Like `blocking`, for a function of `quorate.sync` whose first argument is of this kind."""
+    name, method = function.__code__.co_varnames[0], blocking(function)
+
+    def run(*args: Any, **options: Any) -> T:
+        return method(options.pop(name), *args, **options) if name in options else method(*args, **options)
+
+    return exported(run, function, **{name: kind})
+
+
+def immediate(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Return the version of a method that does not wait, and so runs in the caller's thread."""
+    name = method.__name__  # the inner object may override it
+
+    @like(method)
+    def call(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
+        result: T = getattr(self._inner, name)(*args, **options)
+        return result
+
+    return call
+
+
 def direct(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     """Like `blocking`, for a method that may begin in the caller's thread; see `Loop.run_direct`."""
 
-    @functools.wraps(method)
+    @like(method)
     def run(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         result: T = self._loop.run_direct(method(self._inner, *args, **options))
         return result
@@ -262,7 +331,7 @@ def reading_first(
 ) -> Callable[Concatenate[Any, P], T]:
     """Return a method that reads its first argument in the caller's thread. An iterable may block, or run a query."""
 
-    @functools.wraps(method)
+    @like(method, payloads=Iterable[object])
     def run(self: Any, /, *args: Any, **options: Any) -> T:
         if name in options:
             options[name] = read(options[name])
@@ -273,11 +342,11 @@ def reading_first(
 
 
 def wrapped(
-    method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T]
+    method: Callable[Concatenate[Any, P], Any], kind: Callable[[Loop, Any], T], returns: str = ""
 ) -> Callable[Concatenate[Any, P], T]:
     """Return a method whose result is the synchronous version of what an ordinary method returns."""
 
-    @functools.wraps(method)
+    @like(method, returns=returns or kind)
     def wrap(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         return kind(self._loop, method(self._inner, *args, **options))
 
@@ -287,7 +356,7 @@ def wrapped(
 def iterated(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Callable[Concatenate[Any, P], Iterator[T]]:
     """Return the synchronous version of a method that yields items."""
 
-    @functools.wraps(method)
+    @like(method, returns=GenericAlias(Iterator, get_args(method.__annotations__["return"])[:1]))
     def iterate(self: Any, /, *args: P.args, **options: P.kwargs) -> Iterator[T]:
         source: Any = method(self._inner, *args, **options)
         forks = fork_count()

@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, reading_first
+from quorate.api.blocking.bridge import Loop, Twin, blocking, immediate, iterated, like, reading_first
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
 from quorate.client import SqlConnection
@@ -26,7 +26,8 @@ class SyncJob(Twin[Job[T]], Generic[T]):
         self.attempt = inner.attempt
         self.held = inner.held
         self.taken_at = inner.taken_at
-        self.rollback = inner.rollback
+
+    rollback = immediate(Job.rollback)
 
     @property
     def remaining(self) -> float:
@@ -84,7 +85,7 @@ def threaded(
 ) -> Callable[Concatenate[Any, P], Callable[[Callable[..., object]], SyncWorker]]:
     """Return the synchronous version of a method whose decorator starts a worker. Handlers get a `twin`."""
 
-    @functools.wraps(method)
+    @like(method, returns=Callable[[Callable[..., object]], SyncWorker])
     def decorator(self: Any, /, *args: P.args, **options: P.kwargs) -> Callable[[Callable[..., object]], SyncWorker]:
         decorate = method(self._inner, *args, **options)
 
@@ -103,9 +104,9 @@ def in_transaction(
 ) -> Callable[Concatenate[Any, SyncTransaction | SyncRangeTransaction | SqlConnection, P], None]:
     """Return the synchronous version of a method that adds commands to a transaction."""
 
-    @functools.wraps(method)
+    @like(method, tx=SyncTransaction | SyncRangeTransaction | SqlConnection)
     def add(
-        self: Any, tx: SyncTransaction | SyncRangeTransaction | SqlConnection, /, *args: P.args, **options: P.kwargs
+        self: Any, /, tx: SyncTransaction | SyncRangeTransaction | SqlConnection, *args: P.args, **options: P.kwargs
     ) -> None:
         method(self._inner, getattr(tx, "_inner", tx), *args, **options)
 

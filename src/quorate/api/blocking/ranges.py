@@ -3,19 +3,17 @@
 from collections.abc import Callable
 from concurrent.futures import Executor
 from types import TracebackType
-from typing import Any, NoReturn, Self, TypeVar, overload
+from typing import Any, Self, TypeVar, overload
 
 from quorate.api.blocking import signatures
 from quorate.api.blocking.batch import BatchJob, DaskClient, K, Mapper, V, arrow_reader, check_executor
 from quorate.api.blocking.batch_results import publishing
-from quorate.api.blocking.bridge import Twin, blocking, finished, iterated, wrapped
-from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, Value, move_keys, to_bytes
+from quorate.api.blocking.bridge import Twin, blocking, finished, immediate, iterated, wrapped
+from quorate.client import Held, Isolation, Key, RangeKeyspace, RangeTransaction, to_bytes
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, UsageError
 
 T = TypeVar("T")
-
-move_keys_sync = blocking(move_keys)
 
 
 class SyncRangeTransaction(Twin[RangeTransaction]):
@@ -28,6 +26,13 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
     commit = blocking(RangeTransaction.commit)
     reverse_page = blocking(RangeTransaction.reverse_page)
     check_reads = blocking(RangeTransaction.check_reads)
+    put = immediate(RangeTransaction.put)
+    delete = immediate(RangeTransaction.delete)
+    execute = immediate(RangeTransaction.execute)
+    require = immediate(RangeTransaction.require)
+    expect = immediate(RangeTransaction.expect)
+    forget_read = immediate(RangeTransaction.forget_read)
+    raise_conflict = immediate(RangeTransaction.raise_conflict)
 
     def page(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first rows of a `scan` together, without a switch of threads for each."""
@@ -36,26 +41,6 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
             return [row async for row in self._inner.scan(start=start, end=end, limit=limit)]
 
         return self._loop.run(collect())
-
-    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
-        """Set a key when the transaction commits; see `RangeTransaction.put`."""
-        self._inner.put(key, value, ttl=ttl)
-
-    def delete(self, key: Key) -> None:
-        """Remove a key when the transaction commits."""
-        self._inner.delete(key)
-
-    def execute(self, *args: Key | float) -> None:
-        """Run any Redis command with the commit; see `RangeTransaction.execute`."""
-        self._inner.execute(*args)
-
-    def require(self, held: Held) -> None:
-        """Commit only while this client holds a lock; otherwise the commit raises Fenced."""
-        self._inner.require(held)
-
-    def expect(self, key: Key, version: int) -> None:
-        """Commit only if a key has this version; see `RangeTransaction.expect`."""
-        self._inner.expect(key, version)
 
     def tx_in(self, keyspace: "SyncRangeKeyspace | str") -> "SyncRangeTransaction":
         """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
@@ -68,17 +53,9 @@ class SyncRangeTransaction(Twin[RangeTransaction]):
         """After the commit, the replies to `execute` and to the commands of services."""
         return self._inner.replies
 
-    def forget_read(self, key: bytes) -> None:
-        """Leave a key out of the comparison at the commit, because its value was only a hint."""
-        self._inner.forget_read(key)
-
     def inherit_reads(self, earlier: "SyncRangeTransaction", *, ignored: tuple[bytes, bytes]) -> None:
         """Take over the reads of an earlier transaction; see `RangeTransaction.inherit_reads`."""
         self._loop.run(self._inner.inherit_reads(earlier._inner, ignored=ignored))
-
-    def raise_conflict(self, key: bytes | None) -> NoReturn:
-        """Raise a Conflict on a key, after which `run` makes another attempt."""
-        self._inner.raise_conflict(key)
 
     @property
     def conflict_key(self) -> bytes | None:

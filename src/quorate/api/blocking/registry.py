@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
-from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated
+from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, like
 from quorate.client import abandon, fork_count
 from quorate.kernel.errors import Unreachable
 from quorate.services import Client, Instance, Registration, Release, Service
@@ -65,7 +65,7 @@ class SyncRegistration(Twin[Registration]):
 
 
 def _proxied(method: Callable[Concatenate[Service, P], T]) -> Callable[Concatenate[Any, P], T]:
-    @functools.wraps(method)
+    @like(method)
     def make(self: Any, /, *args: P.args, **options: P.kwargs) -> T:
         return blocking_proxy(self._loop, method(self._inner, *args, **options))
 

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Generic, Literal, ParamSpec, TypeVar
 
 from quorate.api.blocking import signatures
-from quorate.api.blocking.bridge import Loop, Twin, blocking, iterated, wrapped
+from quorate.api.blocking.bridge import Loop, Twin, blocking, immediate, iterated, wrapped
 from quorate.api.blocking.store import SyncTransaction
 from quorate.kernel.errors import OperationError, UsageError
 from quorate.placement import Placement
@@ -88,20 +88,20 @@ class SyncFlags(Twin[Flags]):
 
     set = blocking(Flags.set)
     delete = blocking(Flags.delete)
+    get = immediate(Flags.get)
+    evaluate = immediate(Flags.evaluate)
 
     def __init__(self, loop: Loop, inner: Flags) -> None:
         super().__init__(loop, inner)
-        self.config, self.get, self.evaluate = inner.config, inner.get, inner.evaluate
+        self.config = inner.config
 
 
 class SyncCustomerTransaction(Twin[CustomerTransaction]):
     """See `CustomerTransaction`."""
 
     get = signatures.get(CustomerTransaction.get)
-
-    def __init__(self, loop: Loop, inner: CustomerTransaction) -> None:
-        super().__init__(loop, inner)
-        self.put, self.delete = inner.put, inner.delete
+    put = immediate(CustomerTransaction.put)
+    delete = immediate(CustomerTransaction.delete)
 
 
 class SyncCells(Twin[Cells]):

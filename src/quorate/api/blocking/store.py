@@ -7,20 +7,17 @@ from types import TracebackType
 from typing import Any, Self
 
 from quorate.api.blocking import signatures
-from quorate.api.blocking.bridge import Loop, Twin, blocking, wrapped
+from quorate.api.blocking.bridge import Twin, blocking, immediate, wrapped
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client import (
     Held,
-    Key,
     KeyChange,
     Keyspace,
     KeyspaceSession,
     Lock,
     Transaction,
-    Value,
     Watch,
 )
-from quorate.kernel import TimeSpan
 from quorate.services import leaving_on_sigterm
 
 
@@ -32,26 +29,11 @@ class SyncTransaction(Twin[Transaction]):
     scan = signatures.scan_pairs(Transaction.scan)
     find = signatures.find(Transaction.find)
     commit = blocking(Transaction.commit)
-
-    def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
-        """Set a key when the transaction is applied; see `Transaction.put`."""
-        self._inner.put(key, value, ttl=ttl)
-
-    def delete(self, key: Key) -> None:
-        """Remove a key when the transaction is applied."""
-        self._inner.delete(key)
-
-    def execute(self, *args: Key | float) -> None:
-        """Run any Redis command when the transaction is applied."""
-        self._inner.execute(*args)
-
-    def require(self, held: Held) -> None:
-        """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
-        self._inner.require(held)
-
-    def expect(self, key: Key, version: int) -> None:
-        """Apply the transaction only if a key has this version; otherwise it raises Conflict."""
-        self._inner.expect(key, version)
+    put = immediate(Transaction.put)
+    delete = immediate(Transaction.delete)
+    execute = immediate(Transaction.execute)
+    require = immediate(Transaction.require)
+    expect = immediate(Transaction.expect)
 
     @property
     def replies(self) -> list[Any]:
@@ -159,16 +141,10 @@ class SyncKeyspace(Twin[Keyspace]):
     set_fields = blocking(Keyspace.set_fields)
     remove_fields = blocking(Keyspace.remove_fields)
     fields = blocking(Keyspace.fields)
-    session = wrapped(Keyspace.session, lambda *given: SyncKeyspaceSession(*given))  # noqa: PLW0108  (defined below)
+    session = wrapped(Keyspace.session, lambda *given: SyncKeyspaceSession(*given), "SyncKeyspaceSession")  # noqa: PLW0108  (defined below)
 
 
 class SyncKeyspaceSession(SyncKeyspace):
     """See `KeyspaceSession`."""
 
-    def __init__(self, loop: Loop, inner: KeyspaceSession) -> None:
-        super().__init__(loop, inner)
-        self._session = inner
-
-    def export(self) -> bytes:
-        """Return the session as bytes, for `session(resume=...)` in another process."""
-        return self._session.export()
+    export = immediate(KeyspaceSession.export)
