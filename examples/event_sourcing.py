@@ -15,7 +15,7 @@ import sys
 from dataclasses import dataclass
 
 import quorate
-from quorate.kernel.errors import Conflict
+from quorate import Conflict
 from quorate.services import Event, Stream
 
 

@@ -18,7 +18,7 @@ import asyncio
 import sys
 
 import quorate
-from quorate.kernel.errors import Fenced
+from quorate import Fenced
 
 
 class Printer:

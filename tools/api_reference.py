@@ -93,7 +93,8 @@ def returned(function: Any) -> Iterator[type]:
 
 
 def blocking_classes() -> dict[str, type]:
-    """Return the classes of the synchronous API. Its methods have the annotations of the asynchronous ones."""
+    """Return the classes of the synchronous API."""
+    importlib.import_module("quorate.api.blocking.services")  # otherwise loaded on first use
     modules = [module for name, module in sorted(sys.modules.items()) if name.startswith("quorate.api.blocking.")]
     classes = [kind for module in modules for _name, kind in inspect.getmembers(module, inspect.isclass)]
     return {kind.__name__: kind for kind in classes if kind.__name__.startswith("Sync")}

@@ -8,6 +8,7 @@ import pytest
 from tests.releases.trees import FIRST, HERE, ROOT, SECOND, THIRD, run_python
 
 TOOL = runpy.run_path(str(ROOT / "tools" / "surface.py"))
+SUPPORTED = set(re.findall(r"`(quorate[\w.]*)`", (ROOT / "docs" / "api.md").read_text(encoding="utf-8")))
 
 
 @pytest.fixture(scope="module")
@@ -17,7 +18,7 @@ def current(tmp_path_factory):
 
 
 @pytest.mark.slow
-def test_every_module_that_the_manual_names_is_recorded(current):
+def test_every_module_that_the_manual_names_is_supported_and_recorded(current):
     pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.py")]
     names = {
         name for page in pages for name in re.findall(r"\bquorate(?:\.[a-z_]+)+", page.read_text(encoding="utf-8"))
@@ -26,7 +27,26 @@ def test_every_module_that_the_manual_names_is_recorded(current):
     modules = {name for name, path in paths.items() if path.is_dir() or path.with_suffix(".py").exists()}
 
     assert {"quorate.django.cache", "quorate.sql.alchemy"} <= modules
+    # The examples that build servers of their own use released names of three internal packages.
+    assert modules | {"quorate"} == SUPPORTED | {"quorate.doors.resp", "quorate.env", "quorate.store"}
     assert {name for name in modules if f"python {name}" not in current} == set()
+
+
+def exported(lines):
+    names = {re.split("[( ]", line)[1] for line in lines if line.startswith("python ")}
+    return {name for name in names - SUPPORTED if name.rpartition(".")[0] in SUPPORTED}
+
+
+@pytest.mark.slow
+def test_a_supported_module_exports_a_new_name_only_if_the_manual_teaches_it(current):
+    """An export is a promise forever. Other packages import an internal name from the file that defines it."""
+    released = exported(line for file in HERE.glob("surface-*.txt") for line in file.read_text("utf-8").splitlines())
+    pages = [page for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md")) if page.parent.name != "decisions"]
+    code = [part for page in pages for part in re.findall(r"(?s)```.*?```|`[^`]+`", page.read_text("utf-8"))]
+    taught = set(re.findall(r"\w+", " ".join(code)))
+
+    assert {"quorate.connect", "quorate.sql.open"} <= exported(current) & released
+    assert {name for name in exported(current) - released if name.rpartition(".")[2] not in taught} == set()
 
 
 @pytest.mark.slow

@@ -16,13 +16,18 @@ PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocol
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "workers."),
     *(
+        "client.identity",
+        "client.lock_cycles",
+        "client.transaction",
         "kernel.deprecation",
         "kernel.errors",
         "kernel.exports",
+        "kernel.file_kinds",
         "lab.demo.run",
         "runtime.encryption",
         "services.methods",
         "services.sql_activity",
+        "sql.files",
     ),
 )
 """The manual teaches none of their names, or the module itself. A front door would only load more."""

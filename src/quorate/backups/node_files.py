@@ -24,8 +24,9 @@ import msgspec
 
 from quorate.backups.founding import CHUNK_BYTES
 from quorate.backups.repository import Pair
-from quorate.kernel import Codec, GroupId, Malformed, NodeId, describe_binary
+from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.kernel.file_kinds import describe_binary
 from quorate.process.maintenance import groups_of, owned
 from quorate.process.migration import convert_state, is_unconverted, read_settings
 from quorate.protocols.ordering import Entry

@@ -21,7 +21,7 @@ from quorate.api import SyncRangeKeyspace
 from quorate.api.blocking.bridge import blocking_function
 from quorate.client import Moment, RangeKeyspace, RangeTransaction, format_time, to_time
 from quorate.common.keys import GARBAGE_ROWS, PAGES, is_page_row
-from quorate.kernel import Codec, describe_binary
+from quorate.kernel import Codec
 from quorate.kernel.errors import (
     Corrupt,
     HistoryCollected,
@@ -32,6 +32,7 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
+from quorate.kernel.file_kinds import describe_binary
 from quorate.runtime.encryption import created
 from quorate.store import ARGUMENT_BYTES_MAX, range_calls
 

@@ -83,7 +83,7 @@ def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Pas
     from quorate import backups
     from quorate.api import connect_sync
     from quorate.cli.sql_databases import opened, size_bytes
-    from quorate.sql import copy_database
+    from quorate.sql.files import copy_database
     from quorate.sqlcore import Layout
 
     start, progress = Layout(name).prefix, backups.Progress(partial(echo, err=True))

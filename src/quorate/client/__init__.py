@@ -8,11 +8,10 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, back_off
 from quorate.client.database import CLOSE_GRACE_S, ClosedError, Database
 from quorate.client.direct import Route, direct_call
 from quorate.client.executor import Consistency, Executor, KeyChange
-from quorate.client.identity import cluster_id_in
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
-from quorate.client.lock_cycles import enclosing_blocks, enclosing_names, set_enclosing_blocks
+from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
 from quorate.client.moves import move_keys
 from quorate.client.obstacles import WrongSettings
@@ -22,14 +21,13 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, program_span, to_span_context
-from quorate.client.transaction import SqlConnection, Transaction, add_command, current_work
+from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
 from quorate.common.key_positions import operation_name
 from quorate.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.common.range_messages import MoveStatus
-from quorate.common.reply import plain
 from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
@@ -78,11 +76,8 @@ __all__ = [
     "abandon",
     "add_command",
     "back_off",
-    "cluster_id_in",
-    "current_work",
     "direct_call",
     "enclosing_blocks",
-    "enclosing_names",
     "encode_request",
     "encode_value",
     "entry_of",
@@ -93,7 +88,6 @@ __all__ = [
     "move_keys",
     "new_reader",
     "operation_name",
-    "plain",
     "program_span",
     "set_enclosing_blocks",
     "signatures",

@@ -33,7 +33,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         Started,
         TimerFired,
     )
-    from quorate.kernel.file_kinds import describe_binary
     from quorate.kernel.hashing import (
         HASH_COUNT,
         BadKey,
@@ -114,7 +113,6 @@ __all__ = [
     "decode_leniently",
     "decode_lines",
     "decode_text",
-    "describe_binary",
     "encoding_of",
     "errors",
     "hash_array",

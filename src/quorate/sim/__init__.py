@@ -20,7 +20,6 @@ from quorate.sim.failures import (
 from quorate.sim.faults import (
     Clog,
     Crash,
-    Damage,
     Fault,
     FaultSchedule,
     Heal,
@@ -65,7 +64,6 @@ __all__ = [
     "CoreCluster",
     "CoreHost",
     "Crash",
-    "Damage",
     "Deadlock",
     "DiskPolicy",
     "Diverged",

@@ -21,7 +21,7 @@ from quorate.common.sql_errors import (
 from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.database_script import DatabaseScript, Shell, reported
 from quorate.sql.databases import Database, drop, joined_sources, names, open, parse_url, shared_client  # noqa: A004
-from quorate.sql.files import copy_database, export_file, import_file
+from quorate.sql.files import export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
 from quorate.sql.tables.connection import Connection, Cursor
@@ -57,7 +57,6 @@ __all__ = [
     "Warning",
     "apilevel",
     "connect",
-    "copy_database",
     "drop",
     "export_file",
     "import_file",

@@ -12,8 +12,8 @@ from typing import Final
 import apsw
 
 from quorate.common.sql_errors import OperationalError
-from quorate.kernel import describe_binary
 from quorate.kernel.errors import UsageError
+from quorate.kernel.file_kinds import describe_binary
 from quorate.sql import dbapi
 from quorate.sqlcore import TYPED_MARK
 

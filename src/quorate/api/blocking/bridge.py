@@ -237,7 +237,8 @@ def like(original: Callable[..., Any], *, returns: object = None, **kinds: objec
     """Like `functools.wraps`, for a synchronous method, whose result and some of whose parameters have other types."""
 
     def describe(method: Any) -> Any:
-        functools.update_wrapper(method, original)._is_unnamed = True
+        functools.update_wrapper(method, original)
+        method._is_unnamed = True
         method.__doc__ = method.__doc__ and method.__doc__.replace("`async with", "`with").replace(
             "runs `async ", "runs `"
         )

@@ -110,7 +110,7 @@ def in_transaction(
     ) -> None:
         method(self._inner, getattr(tx, "_inner", tx), *args, **options)
 
-    return add
+    return add  # type: ignore[return-value]  # `Concatenate` cannot say that `tx` may be a keyword
 
 
 class SyncQueue(Twin[Queue]):

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import hiredis
 
-from quorate.client import NO_REPLY, RemoteExecutor, Route, cluster_id_in, encode_request, new_reader
+from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
+from quorate.client.identity import cluster_id_in
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
 from quorate.runtime import keep_from_children
 

@@ -11,7 +11,8 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, RemoteExecutor, Transaction, current_work
+from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, RemoteExecutor, Transaction
+from quorate.client.transaction import current_work
 from quorate.common import queue_messages as messages
 from quorate.env import restarted
 from quorate.kernel import SECOND

@@ -6,7 +6,8 @@ import inspect
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar, cast
 
-from quorate.client import Database, Transaction, current_work
+from quorate.client import Database, Transaction
+from quorate.client.transaction import current_work
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
 from quorate.services.attempts import with_atomic_rows
 from quorate.services.executor_calls import ExecutorCalls

@@ -7,7 +7,8 @@ from functools import lru_cache
 from itertools import islice, takewhile
 from typing import Final
 
-from quorate.client import WrongSettings, current_work, fork_count
+from quorate.client import WrongSettings, fork_count
+from quorate.client.transaction import current_work
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
 from quorate.services.sql_activity import explained_sql_refusal

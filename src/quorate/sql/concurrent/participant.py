@@ -7,7 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from quorate.client import Transaction, enclosing_names
+from quorate.client import Transaction
+from quorate.client.lock_cycles import enclosing_names
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function

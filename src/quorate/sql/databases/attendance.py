@@ -4,7 +4,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from quorate.client import current_work
+from quorate.client.transaction import current_work
 from quorate.kernel import milliseconds
 from quorate.sql.concurrent.presence import Attendee, Presence
 from quorate.sql.dbapi.statements import StatementWatch

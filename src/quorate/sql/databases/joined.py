@@ -11,7 +11,8 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.client import Transaction, enclosing_names
+from quorate.client import Transaction
+from quorate.client.lock_cycles import enclosing_names
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, UsageError
 from quorate.services import run_function
