@@ -1,7 +1,9 @@
 """Modules and names that have moved are found at their old places, without a warning."""
 
 import importlib
+import json
 import pickle
+import socket
 import subprocess
 import sys
 
@@ -38,7 +40,18 @@ def test_a_module_that_never_existed_is_not_found():
         importlib.import_module("quorate.api.apps.nothing")
 
 
-def test_a_supervisor_from_before_an_upgrade_reaches_the_new_worker():
-    ended = subprocess.run([sys.executable, "-m", "quorate.api.apps.worker_process"], capture_output=True, check=False)
+@pytest.mark.real
+def test_a_supervisor_from_before_an_upgrade_can_start_a_worker(tmp_path):
+    (tmp_path / "shop.py").write_text(
+        "import quorate; app = quorate.App(directory='data'); app.queue('q').worker()(lambda job: 1)"
+    )
+    ours, theirs = socket.socketpair()
+    options = json.dumps({"target": "shop:app", "process_count": 1, "grace_s": 1})
+    command = [sys.executable, "-P", "-m", "quorate.api.apps.worker_process", str(theirs.fileno()), options]
+    with theirs:
+        process = subprocess.Popen(command, cwd=tmp_path, pass_fds=[theirs.fileno()], start_new_session=True)
+    with process, ours, ours.makefile() as lines:
+        report = json.loads(lines.readline())
 
-    assert b"workers/worker_process.py" in ended.stderr, "it has run as far as its missing arguments"
+    assert report["is_ready"], report
+    assert process.returncode == 0

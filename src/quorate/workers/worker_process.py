@@ -20,10 +20,18 @@ from typing import Final
 import msgspec
 
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.runtime import drain_output, keep_from_children, kill_children, new_loop, separate_children, unblock_output
+from quorate.runtime import (
+    drain_output,
+    keep_from_children,
+    kill_children,
+    new_loop,
+    new_process_mark,
+    separate_children,
+    unblock_output,
+)
 from quorate.services import Client, attempts, backlog
 from quorate.workers.app import App
-from quorate.workers.freezes import BoardWriter, store_hangs
+from quorate.workers.freezes import BoardReader, BoardWriter, store_hangs
 from quorate.workers.overseer import Overseer
 from quorate.workers.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 
@@ -163,8 +171,10 @@ def main() -> int:
     """Run with a socket to the supervisor, a board and the options as arguments; return the exit status."""
     supervisor = socket.socket(fileno=int(sys.argv[1]))
     supervisor.set_inheritable(False)
-    options = msgspec.json.decode(sys.argv[3], type=WorkerOptions)
-    board = BoardWriter(int(sys.argv[2]))
+    options = msgspec.json.decode(sys.argv[-1], type=WorkerOptions)
+    # A supervisor that still runs from before an upgrade passes neither a mark nor a board.
+    options = msgspec.structs.replace(options, mark=options.mark or new_process_mark())
+    board = BoardWriter(int(sys.argv[2]) if len(sys.argv) > 3 else BoardReader().descriptor)
     del sys.argv[1:]
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # all processes share it, and must not write parts of lines
