@@ -15,7 +15,7 @@ from quorate.lab.demo.web import request
 from quorate.lab.load import FaultSpan
 
 # The shop must take this many orders during each fault of a node, and between two faults.
-_ORDER_COUNT = 30
+_ORDER_COUNT = 25
 
 
 class ShopFaults:

@@ -81,7 +81,9 @@ async def _start(deployment: Deployment, console: Console) -> None:
         await deployment.start()
     console.out(f"  shop     http://{deployment.shop}/", highlight=False)
     console.out(f"  console  http://{deployment.listen[NODES[0]].http}/", highlight=False)
-    console.out(f"  sign in  as admin, with the password in {deployment.cluster / 'admin-password'}", highlight=False)
+    console.out(
+        f"  sign in  as admin:PASSWORD, with the one in {deployment.cluster / 'admin-password'}", highlight=False
+    )
 
 
 async def _final_books(deployment: Deployment) -> Books:
