@@ -140,7 +140,7 @@ def words_of(hint: Any) -> str:
 def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
     """Return the rows of one table."""
     comments = comments_of(kind)
-    rows = ["| Key | Type | Default | Meaning |", "| --- | --- | --- | --- |"]
+    rows = ["| key | default | meaning |", "|---|---|---|"]
     for field in msgspec.structs.fields(kind):
         if field.name in skipped or comments[field.name].startswith("Deprecated"):
             continue
@@ -153,7 +153,9 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
         meaning = comments[field.name].replace("|", "\\|")
         if f"{kind.__name__.lower()}.{field.name}".removeprefix("config.") in RELOADABLE:
             meaning += " *Reloadable.*"
-        rows.append(f"| `{field.name}` | {name} | {default} | {meaning} |")
+        if " or " in name or not default.startswith("`"):  # otherwise the default shows the type
+            default += f" ({name})"
+        rows.append(f"| `{field.name}` | {default} | {meaning} |")
     return rows
 
 

@@ -70,4 +70,4 @@ def test_the_page_of_the_configuration_is_up_to_date_and_explains_every_key() ->
     )
     rows = [row.split(" | ") for row in page.splitlines() if row.startswith("| `") and not row.startswith("| `$")]
     assert len(rows) > 25
-    assert [row[0] for row in rows if not row[3].strip(" |")] == []
+    assert [row[0] for row in rows if not row[2].strip(" |")] == []
