@@ -12,7 +12,9 @@ pytestmark = [pytest.mark.soak, pytest.mark.real]
     ("options", "status", "words"),
     [([], 0, "acknowledged orders exist"), (["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000")],
 )
-def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, options, status, words):
+def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, options, status, words):
+    monkeypatch.setenv("QUORATE_USER", "of-another-cluster")
+    monkeypatch.setenv("QUORATE_PASSWORD", "its-password")
     command = [sys.executable, "-m", "quorate", "demo", *options]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
     assert result.returncode == status, result.stdout + result.stderr

@@ -3,6 +3,7 @@
 import asyncio
 import fcntl
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -40,6 +41,8 @@ class Deployment:
         self.shop = str(free_address())
         self.children = Children(with_families=True)
         self._environment = {
+            # Workers would use the login of another cluster, as after `. cluster/env`.
+            **{name: "" for name in os.environ if name.startswith("QUORATE_")},
             "DJANGO_SETTINGS_MODULE": f"{_SHOP}.settings",
             "SHOP_DATABASE": f"quorate://{','.join(one.redis for one in self.listen.values())}/shop",
             "SHOP_HAS_BUG": "1" if has_bug else "",
