@@ -346,7 +346,7 @@ function fillTexts() {
   const tiles = [
     [count(D.calls.length), `operations on ${count(D.keys.length)} keys`],
     [`${count(D.outcomes.ok)} · ${count(D.outcomes.fail)} · ${count(D.outcomes.info)}`, "ok · fail · info"],
-    [served.length ? `${(served.reduce((a, b) => a + b, 0) / served.length * 100).toFixed(1)} %` : "none", "availability, mean over all seconds"],
+    [served.length ? `${(served.reduce((a, b) => a + b, 0) / served.length * 100).toFixed(1)} %` : "none", "served, mean of seconds with answers"],
     [D.outages.length ? `${count(worst)} ms` : "no fault", "longest outage"],
     [`${ms(D.updates.p50_ns)} · ${ms(D.updates.p99_ns)} ms`, `updates p50 · p99 (max ${ms(D.updates.max_ns)} ms)`],
     [`${ms(D.reads.p50_ns)} · ${ms(D.reads.p99_ns)} ms`, `reads p50 · p99 (max ${ms(D.reads.max_ns)} ms)`],
