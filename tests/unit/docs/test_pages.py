@@ -172,3 +172,21 @@ def test_every_dependency_stands_in_its_decision_with_a_reason() -> None:
     text = (ROOT / "docs" / "decisions" / "0002-dependencies.md").read_text(encoding="utf-8")
     names = [re.split(r"[^\w-]", line)[0] for line in [*project["dependencies"], *extras]]
     assert [name for name in names if not re.search(rf"\b{name}\b", text)] == []
+
+
+def test_the_manual_does_not_grow() -> None:
+    """Words as `wc -w` counts them, with code and the bars of tables. The aim is 66,000, so only lower this bound."""
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) < 86_500
+
+
+def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
+    """A new measurement must replace the old one in both places."""
+
+    def rows(text: str) -> list[set[str]]:
+        return [set(re.findall(r"\d[\d,]*\d", row)) for row in re.findall(r"^\|.*?\|(.*\d.*)", text, re.MULTILINE)]
+
+    quoted = rows((ROOT / "README.md").read_text(encoding="utf-8").split("## Figures")[1].split("\n## ")[0])
+    measured = rows((ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8"))
+    assert quoted
+    assert [row for row in quoted if not any(row <= other for other in measured)] == []
