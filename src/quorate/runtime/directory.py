@@ -12,7 +12,10 @@ from quorate.kernel.errors import Corrupt, ForeignData, StorageError
 
 IDENTITY = "identity.json"
 _CHECKSUM_FORMAT = 4
-_REMEDY = "Copy the file from another node and correct its `node`, or restore a backup"
+_REMEDY = (
+    "Start the node while the other members run, so that they rebuild it. Otherwise copy the file from another node "
+    "and correct its `node`, or restore a backup"
+)
 
 
 class DirectoryLock:

@@ -64,6 +64,7 @@ def test_a_replaced_node_says_that_it_was_removed(old, is_running, caplog):
         bed.wait(1)
         bed.until(lambda: "was removed from its cluster" in bed.problems(old), 3 if is_running else 12)
         assert [node for node in bed.live() if bed.node(node).info().standing] == [old]
+        assert not bed.node(old).info().repairs
         assert f"node {old}: this node was removed" in caplog.text
 
 

@@ -137,6 +137,8 @@ class Healer:
         info.repairs += [f"node {new} is replacing node {old}" for old, new in self.replacements.pairs().items()]
         info.repairs += [f"the copies of {name} differ, and no majority agrees" for name in scrubber.disputed]
         info.repairs += obstacles
+        if self._founding.is_removed:  # its copy of the log has ended
+            info.repairs, info.leader_address = [], None
         own = links.conditions[info.node]
         info.standing = "removed" if self._founding.is_removed else "spare" * (info.node in self.replacements.spares())
         info.counters |= {
