@@ -21,12 +21,14 @@ class Keepers:
 
     def __init__(self, monkeypatch):
         self.bed, self.broken, self.nodes, self.started = None, set(), {}, []
+        self.duties, self.interval_s = {}, 1
 
         async def start(server, start=Server.start):
             await start(server)
             node = self.nodes[server.node.env.node] = server.node
             node.reconfigure(replace(node.config, backups=Backups("memory")))
             duty = BackupDuty(node.members, lambda: node.config.backups if self.bed else Backups())
+            self.duties[node.env.node] = duty
             node.env.background.keep(lambda: duty.run(lambda _: self.work(node, duty)), "take backups")
 
         monkeypatch.setattr(Server, "start", start)
@@ -36,7 +38,26 @@ class Keepers:
         if node.env.node in self.broken:
             raise OSError("not mounted")
         await duty.note("log", "")
-        await Archiver(node.backup_relay, self.bed.repository, self.bed.lines.append).follow(lambda at: at + 3_600, 1)
+        archiver = Archiver(node.backup_relay, self.bed.repository, self.bed.lines.append)
+
+        def hurry():
+            if tokens := duty.awaited():
+                archiver.hurry(lambda: node.env.background.spawn(duty.confirm(tokens), "confirm"))
+
+        node.on_look.append(hurry)
+        await archiver.follow(lambda at: at + 3_600, self.interval_s)
+
+    async def stop(self, number):
+        ended = []
+
+        def begin():
+            node.on_look.remove(begin)
+            node.env.background.spawn(self.duties[number].leave(), "leave").add_done_callback(ended.append)
+
+        (node := self.nodes[number]).on_look.append(begin)
+        while not ended:
+            await asyncio.sleep(0.01)
+        self.bed.cluster.hosts[number - 1].crash()
 
 
 @pytest.fixture
@@ -101,3 +122,25 @@ async def test_the_log_is_archived_during_a_first_backup_that_is_long(bed: Bed, 
     assert (bed.repository.highest("backups"), any(one.row_count for one in bed.repository.segments())) == (0, True)
     await asyncio.sleep(8)
     assert await bed.keys() == {"a": 1}
+
+
+@pytest.mark.parametrize("seed", search(range(12), quick_count=1))
+@simulated(keyspaces=KEYSPACES)
+async def test_the_nodes_that_stop_last_archive_the_end_of_the_log(bed: Bed, keepers, seed):
+    keepers.bed, keepers.interval_s, order = bed, 60, random.Random(seed).sample([1, 2, 3], 3)
+    await asyncio.sleep(5)
+    if seed % 3 < 2:  # the keeper stops earlier, or crashes
+        order.remove(keeper := keepers.started[-1])
+        bed.cluster.hosts[keeper - 1].crash() if seed % 3 else await keepers.stop(keeper)
+    await bed.db.ranges("shop").put("s", 1)
+    await bed.run("INCR a")
+    await asyncio.gather(*map(keepers.stop, order))
+    assert await bed.keys() == {"a": 1, "s": 1}
+
+
+@simulated()
+async def test_a_broken_repository_delays_a_stop_only_briefly(bed: Bed, keepers, caplog):
+    keepers.bed, keepers.broken = bed, {1, 2, 3}
+    await bed.run("INCR a")
+    await asyncio.wait_for(keepers.stop(1), 9)
+    assert "the end of the log is not archived" in caplog.text

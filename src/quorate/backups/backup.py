@@ -9,6 +9,7 @@ from rich.console import Console
 
 from quorate.backups.founding import Contents, check_configs, found_cluster, is_witness
 from quorate.backups.node_files import WITHOUT_STORE, save_node
+from quorate.backups.progress import Progress
 from quorate.backups.repository import Pair
 from quorate.backups.scratch import DiskMap
 from quorate.backups.stopped import SavedNodes, open_saved
@@ -54,6 +55,7 @@ def _restore(saved: SavedNodes, configs: Sequence[Path], console: Console) -> No
     if any(config.group_count != len(saved.groups) for config in loaded):
         raise UsageError(f"the files hold {len(saved.groups)} groups, so group_count must be {len(saved.groups)}")
     contents, index = _contents(saved, loaded[0]), saved.groups[0].position[1]
+    contents = contents._replace(progress=Progress(Console(stderr=True).print))
     if saved.headers and not index:
         saved.warnings.append(f"the files hold {WITHOUT_STORE}")
 
