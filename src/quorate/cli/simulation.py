@@ -74,23 +74,10 @@ def sim(
     Exit status 0: all runs passed; 1: some failed; 3: a required coverage mark was missed; 4: error.
     """
     from quorate.kernel import seconds
-    from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, SimOptions, check_design
+    from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, check_design
 
     level = level or ("core" if liars or design in UNORDERED_DESIGNS else "loop")
     check_design(design, _levels(level), nodes, bug, liars)
-    if seed is not None:
-        options = SimOptions(
-            seed=seed,
-            level=_levels(level)[0],
-            design=design,
-            node_count=nodes,
-            liar_count=liars,
-            span=seconds(span),
-            bug=bug,
-            has_turns=turns,
-            faults=None,
-        )
-        raise typer.Exit(_replay(options, trace=trace, schedule=schedule, save=save, shrunk=shrunk))
     campaign = CampaignOptions(
         first_seed=first,
         seed_count=seeds or 1 << 40,
@@ -108,6 +95,9 @@ def sim(
         failure_count_max=failures,
         shrunk_count_max=shrunk,
     )
+    if seed is not None:
+        options = campaign.run_at(campaign.levels[0], seed=seed)
+        raise typer.Exit(_replay(options, trace=trace, schedule=schedule, save=save, shrunk=shrunk))
     raise typer.Exit(_campaign(campaign))
 
 

@@ -46,6 +46,11 @@ class CampaignOptions(msgspec.Struct, frozen=True, kw_only=True):
     # The maximum number of failures to shrink, as jobs on the same engine.
     shrunk_count_max: int = 0
 
+    def run_at(self, level: Level, *, seed: int) -> SimOptions:
+        """Return the options of one run."""
+        shared = {name: getattr(self, name) for name in SimOptions.__struct_fields__ if name in self.__struct_fields__}
+        return SimOptions(seed=seed, level=level, **shared)
+
 
 class Shard(msgspec.Struct, kw_only=True):
     """The results of a range of seeds. Shards can be added up in any order."""

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.kernel import MILLISECOND, Called, Effect, Event, Output, Persisted, marks, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
-from quorate.lab.campaigns.outcome import conclude
+from quorate.lab.campaigns.outcome import FaultyRun, conclude
 from quorate.lab.clusters import commit_cluster
 from quorate.protocols.commit import Begin, Decided, Entered, Refuse, TwoPhase
 from quorate.sim import Atlas, CoreHost, Heal, LinkPolicy, Nemesis, Partition, Pause, Planned, Restart, Tear, World
@@ -22,7 +22,7 @@ _UNRELIABLE: Final = LinkPolicy(
 )
 
 
-class CommitRun:
+class CommitRun(FaultyRun):
     """One run; see the module."""
 
     def __init__(self, options: SimOptions, world: World) -> None:
@@ -112,12 +112,4 @@ def run_commit(options: SimOptions, _fixed: object = None, *, trace: bool = Fals
     marks.reset()
     with World(options.seed, trace=trace) as world:
         run = CommitRun(options, world)
-        return conclude(
-            options,
-            world,
-            run.run,
-            nemesis=run.nemesis,
-            operations=run.outcomes,
-            node_count=len(run.hosts),
-            began=began,
-        )
+        return conclude(run, run.outcomes, len(run.hosts), began=began)

@@ -118,7 +118,7 @@ def draw_conditions(
     drawn: dict[str, Any] = {
         "node_count": nodes,
         "mix": mix,
-        "link": _draw_link(dice),
+        "link": draw_link(dice),
         "disk": _draw_disk(dice),
         "down_max": nodes if dice.chance(0.4) else (nodes - 1) // 2,
         "damaged_max": damaged_max,
@@ -158,12 +158,13 @@ def _with_fixed(drawn: dict[str, Any], fixed: dict[str, Any], aims: tuple[str, .
     return msgspec.convert(drawn, Conditions, from_attributes=True)
 
 
-def _draw_link(dice: Stream) -> LinkPolicy:
+def draw_link(dice: Stream, *, lossy_share: float = 0.3, percent_max: int = 10) -> LinkPolicy:
+    """Return the links of a run. Those of a share of all runs lose messages, below this percentage."""
     is_far = dice.chance(0.3)
     return LinkPolicy(
         latency=Duration((dice.between(1_000, 15_000) if is_far else dice.between(50, 500)) * MICROSECOND),
         jitter=Duration((dice.between(1_000, 20_000) if is_far else dice.between(0, 1_000)) * MICROSECOND),
-        lose=dice.below(10) / 100 if dice.chance(0.3) else 0.0,
+        lose=dice.below(percent_max) / 100 if dice.chance(lossy_share) else 0.0,
         repeat=dice.below(20) / 100 if dice.chance(0.4) else 0.0,
         reorder=dice.below(20) / 100 if dice.chance(0.4) else 0.0,
         reorder_delay=Duration(dice.between(1, 60) * MILLISECOND),

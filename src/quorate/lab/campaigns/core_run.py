@@ -29,12 +29,12 @@ from quorate.kernel import (
     seconds,
 )
 from quorate.kernel.errors import TimedOut, Unreachable
-from quorate.lab.campaigns.aims import AIM_NAMES, Aimer
+from quorate.lab.campaigns.aims import AIM_NAMES
 from quorate.lab.campaigns.conditions import Conditions, draw_conditions
 from quorate.lab.campaigns.derived import check_derived, check_marker
 from quorate.lab.campaigns.invariants import moments_of, step_line
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
-from quorate.lab.campaigns.outcome import conclude, require_linearizable
+from quorate.lab.campaigns.outcome import FaultyRun, conclude, require_linearizable
 from quorate.lab.campaigns.server_run import KEY_COUNT, OPERATIONS_PER_KEY_MAX
 from quorate.lab.campaigns.views import Losses, await_full_views
 from quorate.lab.clusters import LIES, Change, Liar, Lie, OrderedCluster, Reply, choose_liars
@@ -62,7 +62,7 @@ from quorate.protocols.raft import (
     check_cluster,
 )
 from quorate.replication import GroupConfig
-from quorate.sim import CoreHost, FaultSchedule, Nemesis, World, choose_quorum
+from quorate.sim import CoreHost, Nemesis, World, choose_quorum
 
 PROGRESS_BOUND = seconds(20)
 # Maximum number of steps of a machine in an idle second; heartbeats and their responses take up to 60.
@@ -74,7 +74,7 @@ _GROUP = GroupConfig(request_timeout=milliseconds(500), gather_turn_max=0)
 _PATIENT_GROUP = GroupConfig(request_timeout=seconds(2), read_retry_after=seconds(2), gather_turn_max=0)
 
 
-class CoreRun:
+class CoreRun(FaultyRun):
     """One run at core level; see the module."""
 
     def __init__(self, options: SimOptions, world: World, conditions: Conditions, *, is_traced: bool = False) -> None:
@@ -116,20 +116,9 @@ class CoreRun:
             node.checkpoint_state.on_applied = None if self.promises.may_lose_writes else self._applied
             node.host.on_step = partial(self._on_step, node.host)
         self.nemesis = Nemesis(world, {int(node): host for node, host in self.hosts.items()}, atlas=conditions.atlas)
-        self.aimer = Aimer(
-            self.nemesis,
-            {} if options.faults is not None else conditions.aims,
-            nodes=self.nodes,
-            leader=lambda: self.cluster.leader,
-            dice=world.choices.stream("aims"),
-        )
-        if options.faults is not None:
-            self.nemesis.follow(options.faults)
-        elif conditions.has_random_faults:
-            schedule = FaultSchedule.drawn(
-                world.choices.stream("schedule"), list(numbers), options.time, conditions.mix
-            )
-            self.nemesis.follow(schedule)
+        self._aim(conditions.aims, self.nodes, lambda: self.cluster.leader)
+        if conditions.has_random_faults:
+            self._draw_faults(list(numbers), options.time, conditions.mix)
         self._is_over = False
         self._was: dict[NodeId, tuple[str, int, int, int, int, int]] = {}
         # Index of an open call → its client's process, and what the client does next.
@@ -403,13 +392,4 @@ def run_core(options: SimOptions, fixed: dict[str, object] | None = None, *, tra
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with world:
         run = CoreRun(options, world, conditions, is_traced=trace)
-        return conclude(
-            options,
-            world,
-            run.run,
-            nemesis=run.nemesis,
-            operations=run.recorder.outcomes,
-            node_count=conditions.node_count,
-            began=began,
-            broken=lambda: run.broken,
-        )
+        return conclude(run, run.recorder.outcomes, conditions.node_count, began=began, broken=lambda: run.broken)

@@ -6,11 +6,12 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorate.check import History, check
-from quorate.kernel import SECOND, marks
+from quorate.kernel import SECOND, Duration, NodeId, marks
 from quorate.kernel.errors import QuorateError
+from quorate.lab.campaigns.aims import Aimer
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
 from quorate.protocols.ordering import InvariantBroken
-from quorate.sim import FaultSchedule, Nemesis, ProgramFailed, SimulationError, World
+from quorate.sim import FaultSchedule, Mix, Nemesis, ProgramFailed, SimulationError, World
 from quorate.store import DEFECT
 
 _CHECK_BUDGET: Final = 600_000
@@ -25,39 +26,57 @@ def require_linearizable(history: History) -> None:
         raise Failed("undecided", finding.explanation)
 
 
+class FaultyRun:
+    """What the runs of all levels have in common."""
+
+    options: SimOptions
+    world: World
+    nemesis: Nemesis
+
+    def run(self) -> None:
+        """Run all phases and the checks; raise Failed, or the world's own error."""
+        raise NotImplementedError
+
+    def _aim(self, aims: dict[str, float], nodes: list[NodeId], leader: Callable[[], NodeId | None]) -> None:
+        """Aim faults at their moments. A replay follows the faults of its options instead."""
+        shares, dice = aims if self.options.faults is None else {}, self.world.choices.stream("aims")
+        self.aimer = Aimer(self.nemesis, shares, nodes=nodes, leader=leader, dice=dice)
+        if self.options.faults is not None:
+            self.nemesis.follow(self.options.faults)
+
+    def _draw_faults(self, nodes: list[int], span: Duration, mix: Mix) -> None:
+        if self.options.faults is None:
+            self.nemesis.follow(FaultSchedule.drawn(self.world.choices.stream("schedule"), nodes, span, mix))
+
+
 def conclude(
-    options: SimOptions,
-    world: World,
-    run: Callable[[], None],
-    *,
-    nemesis: Nemesis,
+    run: FaultyRun,
     operations: Mapping[str, int],
     node_count: int,
+    *,
     began: float,
     broken: Callable[[], Failed | None] = lambda: None,
 ) -> Outcome:
     """Make a run to its end and return its outcome; never raises for a failure of the system.
 
     Args:
-        options: the options of the run.
-        world: the simulated world.
-        run: the whole run.
-        nemesis: the source of its faults.
+        run: the run, which has not begun.
         operations: counts by outcome, complete when the run has ended.
         node_count: as it was drawn.
         began: processor time at the start of the run, seconds.
         broken: a failure that a watcher has already recorded.
     """
+    world, nemesis = run.world, run.nemesis
     kind: Kind = ""
     sentence = ""
     try:
-        run()
+        run.run()
     except (Failed, SimulationError, AssertionError) as cause:
         kind, sentence = explain(cause, broken(), now_ns=world.now)
     if not kind and marks.counts[DEFECT]:
         kind, sentence = "exception", DEFECT
     return Outcome(
-        options=options,
+        options=run.options,
         node_count=node_count,
         kind=kind,
         sentence=sentence,

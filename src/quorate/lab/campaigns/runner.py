@@ -5,10 +5,9 @@ from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
-from quorate.kernel import Duration
 from quorate.lab.campaigns.campaign import CampaignOptions, CampaignResult, Shard, run_one, shard_of
 from quorate.lab.campaigns.failures import chosen
-from quorate.lab.campaigns.options import Level, Outcome, SimOptions
+from quorate.lab.campaigns.options import Outcome, SimOptions
 from quorate.lab.campaigns.shrink import shrink_run
 from quorate.lab.jobs import (
     Drive,
@@ -35,34 +34,12 @@ SEEDS_TASK = "quorate.lab.campaigns.runner:run_seeds"
 SHRINK_TASK = "quorate.lab.campaigns.runner:shrink_failure"
 
 
-class Conditions(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings that all seeds of a campaign share; together with the seed they determine a run."""
-
-    levels: tuple[Level, ...]
-    node_count: int
-    span: Duration
-    bug: str | None
-    design: str = "raft"
-    liar_count: int = 0
-    has_turns: bool = False
-
-
-def run_seeds(conditions: Conditions, first_seed: int, seed_count: int) -> Shard:
+def run_seeds(templates: list[SimOptions], first_seed: int, seed_count: int) -> Shard:
     """Make the runs of a range of seeds; a job of a campaign."""
     found = Shard()
     for seed in range(first_seed, first_seed + seed_count):
-        for level in conditions.levels:
-            options = SimOptions(
-                seed=seed,
-                level=level,
-                design=conditions.design,
-                node_count=conditions.node_count,
-                liar_count=conditions.liar_count,
-                span=conditions.span,
-                bug=conditions.bug,
-                has_turns=conditions.has_turns,
-            )
-            found.add(shard_of(run_one(options)))
+        for template in templates:
+            found.add(shard_of(run_one(msgspec.structs.replace(template, seed=seed))))
     return found
 
 
@@ -137,19 +114,11 @@ class _Driving:
     def _ranges(self) -> Iterator[Job]:
         """Yield the jobs. All campaigns split the seeds equally, so a longer one reuses a shorter one's results."""
         options, step = self.options, self.seeds_per_job
-        conditions = Conditions(
-            levels=options.levels,
-            design=options.design,
-            node_count=options.node_count,
-            liar_count=options.liar_count,
-            span=options.span,
-            bug=options.bug,
-            has_turns=options.has_turns,
-        )
+        templates = [options.run_at(level, seed=0) for level in options.levels]
         seed, end = options.first_seed, options.first_seed + options.seed_count
         while seed < end:
             following = min(end, (seed - 1) // step * step + step + 1)
-            yield make_job(SEEDS_TASK, conditions, first_seed=seed, seed_count=following - seed)
+            yield make_job(SEEDS_TASK, templates, first_seed=seed, seed_count=following - seed)
             seed = following
 
     def _take(self, found: Found) -> None:

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from quorate.env import Address
 from quorate.kernel import MILLISECOND, SECOND, Duration, GroupId, NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import Corrupt, SyncFailed
-from quorate.lab.campaigns.aims import AIM_NAMES, Aimer
+from quorate.lab.campaigns.aims import AIM_NAMES
 from quorate.lab.campaigns.amnesia import AmnesiaCheck
 from quorate.lab.campaigns.clients import ShippedClient, do_chores, operate
 from quorate.lab.campaigns.cluster import SimClient, SimCluster
@@ -23,7 +23,7 @@ from quorate.lab.campaigns.conditions import Conditions, draw_conditions
 from quorate.lab.campaigns.exercises import Sessions, make_exercises
 from quorate.lab.campaigns.invariants import Watcher
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
-from quorate.lab.campaigns.outcome import conclude, require_linearizable
+from quorate.lab.campaigns.outcome import FaultyRun, conclude, require_linearizable
 from quorate.lab.campaigns.paged_collections import TINY_PAGES, PagedCollections
 from quorate.lab.campaigns.views import await_full_views
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
@@ -31,7 +31,6 @@ from quorate.lab.systems import Client
 from quorate.protocols.ordering import Replicator
 from quorate.server import Keyspace, Storage
 from quorate.sim import (
-    FaultSchedule,
     Nemesis,
     Stream,
     TCPPolicy,
@@ -56,7 +55,7 @@ KEY_COUNT = 5
 OPERATIONS_PER_KEY_MAX = 70
 
 
-class LoopRun:
+class LoopRun(FaultyRun):
     """One run at loop level; see the module."""
 
     def __init__(self, options: SimOptions, world: World, conditions: Conditions, *, is_traced: bool = False) -> None:
@@ -94,19 +93,9 @@ class LoopRun:
         self.cluster.is_damaged = self.nemesis.is_damaged
         self._amnesia = AmnesiaCheck(self.cluster)
         self.nemesis.has_recovered = self._amnesia.has_recovered
-        replayed = options.faults is not None
-        self.aimer = Aimer(
-            self.nemesis,
-            {} if replayed else conditions.aims,
-            nodes=[host.node for host in self.cluster.hosts],
-            leader=self.cluster.leader,
-            dice=world.choices.stream("aims"),
-        )
-        if options.faults is not None:
-            self.nemesis.follow(options.faults)
-        elif conditions.has_random_faults:
-            dice = world.choices.stream("schedule")
-            self.nemesis.follow(FaultSchedule.drawn(dice, sorted(hosts), options.time, conditions.mix))
+        self._aim(conditions.aims, [host.node for host in self.cluster.hosts], self.cluster.leader)
+        if conditions.has_random_faults:
+            self._draw_faults(sorted(hosts), options.time, conditions.mix)
         self.lab = make_env(world.lab)
         self.exercises = make_exercises(conditions.exercises, self.lab, world.choices.random("exercises"))
         if conditions.has_tiny_pages:
@@ -321,14 +310,7 @@ def run_loop(
     with _silence(), _yields_take_time(world.choices.stream("yields")), world:
         run = kind(options, world, conditions, is_traced=trace)
         return conclude(
-            options,
-            world,
-            run.run,
-            nemesis=run.nemesis,
-            operations=run.recorder.outcomes,
-            node_count=conditions.node_count,
-            began=began,
-            broken=lambda: run.watcher.broken,
+            run, run.recorder.outcomes, conditions.node_count, began=began, broken=lambda: run.watcher.broken
         )
 
 

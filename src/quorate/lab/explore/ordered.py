@@ -56,16 +56,24 @@ def ordered(
             settings = Settings(node=node, configuration=Configuration(nodes), options=given)
             return kind.create(settings, records, x.Still(), **dict.fromkeys(without, False))
 
-        numbers = range(1, (options.proposal_count or 0) + 1)
-        calls = tuple((nodes[0], Propose((b"x%d" % number,), number)) for number in numbers)
+        calls = proposals_of(options)
         scope = scope_of(options, timers=tuple((timer, campaigns(options)) for timer in timers), calls=calls)
         network = _OneOrder if has_one_order and not options.walk_count else x.Cluster
         cluster = network(
-            with_liars(make, options), scope, observe=_observe, ignore=("now", "rng", "settings", "_announced", *ignore)
+            with_liars(make, options),
+            scope,
+            observe=committed,
+            ignore=("now", "rng", "settings", "_announced", *ignore),
         )
-        safe = (x.always("one entry per index", _agree), x.always("epochs never fall", _are_epochs_ordered))
-        goals = (x.sometimes("a command is committed", _has_committed),) if calls else ()
+        safe = (AGREEMENT, x.always("epochs never fall", _are_epochs_ordered))
+        goals = (PROGRESS,) if calls else ()
         return Explorable(cluster, safe + goals)
+
+
+def proposals_of(options: ExploreOptions) -> tuple[tuple[NodeId, Propose], ...]:
+    """Return the calls with which node 1 proposes its commands."""
+    numbers = range(1, (options.proposal_count or 0) + 1)
+    return tuple((nodes_of(options)[0], Propose((b"x%d" % number,), number)) for number in numbers)
 
 
 def with_liars(
@@ -90,7 +98,8 @@ def machine_with(bug: str, kind: type[Replicator]) -> type[Replicator]:
     return found
 
 
-def _observe(_node: NodeId, output: Output) -> Hashable | None:
+def committed(_node: NodeId, output: Output) -> Hashable | None:
+    """Return what the properties need to see of an output."""
     return output.entries if isinstance(output, Committed) else None
 
 
@@ -109,3 +118,7 @@ def _are_epochs_ordered(state: x.ClusterState) -> bool:
 
 def _has_committed(state: x.ClusterState) -> bool:
     return any(entry.kind == COMMAND for entry in _entries(state))
+
+
+AGREEMENT = x.always("one entry per index", _agree)
+PROGRESS = x.sometimes("a command is committed", _has_committed)

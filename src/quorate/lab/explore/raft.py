@@ -1,16 +1,15 @@
 """Raft as used in production, in a small scope; also with bugs of the museum."""
 
 from collections import Counter
-from collections.abc import Hashable
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from quorate.check import explore as x
-from quorate.kernel import NodeId, Output, Record, errors
+from quorate.kernel import NodeId, Record, errors
 from quorate.lab.explore.catalogue import alike_of, campaigns, explorable, nodes_of, scope_of
 from quorate.lab.explore.options import Explorable, ExploreOptions
-from quorate.lab.explore.ordered import with_liars
+from quorate.lab.explore.ordered import AGREEMENT, PROGRESS, committed, proposals_of, with_liars
 from quorate.lab.museum import BUGS, bug_named
-from quorate.protocols.ordering import Committed, Configuration, Propose
+from quorate.protocols.ordering import Configuration
 from quorate.protocols.raft import Raft, RaftConfig, RaftRecord
 
 # Without pre-vote, check-quorum and leases no decision of Raft depends on these: status, clocks and deadlines.
@@ -70,24 +69,15 @@ def _raft(options: ExploreOptions, kind: type[Raft]) -> Explorable:
         )
         return kind(config, cast("tuple[RaftRecord, ...]", records), x.Still())
 
-    def observe(_node: NodeId, output: Output) -> Hashable | None:
-        if isinstance(output, Committed):
-            return tuple((entry.index, entry.epoch, entry.payload) for entry in output.entries)
-        return None
-
-    proposals = range(1, (options.proposal_count or 0) + 1)
-    calls = tuple((nodes[0], Propose((b"x%d" % number,), number)) for number in proposals)
+    calls = proposals_of(options)
     scope = scope_of(options, timers=(("election", campaigns(options)),), calls=calls)
-    goals = (x.sometimes("a command is committed", _has_committed),) if calls else ()
-    safe = (
-        x.always("one leader per term", _has_one_leader_per_term),
-        x.always("one entry per index", _applies_one_entry_per_index),
-    )
+    goals = (PROGRESS,) if calls else ()
+    safe = (x.always("one leader per term", _has_one_leader_per_term), AGREEMENT)
     alike = alike_of(options, special=nodes[:1] if calls else ())
     system = x.Cluster(
         with_liars(make, options),
         scope,
-        observe=observe,
+        observe=committed,
         ignore=_IGNORED,
         alike=alike,
         unordered=("voters", "learners", "outgoing"),
@@ -99,16 +89,3 @@ def _has_one_leader_per_term(state: x.ClusterState) -> bool:
     machines = [machine for machine in state.machines() if isinstance(machine, Raft)]
     terms = Counter(machine.term for machine in machines if machine.role_name == "leader")
     return all(count < 2 for count in terms.values())
-
-
-def _entries(state: x.ClusterState) -> list[tuple[int, int, bytes]]:
-    return [entry for node in state.nodes for batch in node.seen for entry in cast("tuple[Any, ...]", batch)]
-
-
-def _applies_one_entry_per_index(state: x.ClusterState) -> bool:
-    known: dict[int, tuple[int, int, bytes]] = {}
-    return all(known.setdefault(entry[0], entry) == entry for entry in _entries(state))
-
-
-def _has_committed(state: x.ClusterState) -> bool:
-    return any(entry[2].startswith(b"x") for entry in _entries(state))

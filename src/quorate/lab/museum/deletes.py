@@ -1,11 +1,15 @@
 """Bugs of deletion, hints and membership in leaderless keyspaces."""
 
+from functools import partial
+
 from quorate.kernel import Duration, NodeId
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.leaderless.hints import Hints
 from quorate.protocols.leaderless.movement.stages import Movement
 from quorate.protocols.leaderless.tombstones import Tombstones
 from quorate.protocols.swim import Member, Swim
+
+_exhibit = partial(exhibit, layer="leaderless", level="leaderless")
 
 SECOND = 1_000_000_000
 # Node 1 owns no key and is repeatedly away for longer than the grace period, with hints.
@@ -25,14 +29,12 @@ OUTSIDER = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="hint-of-any-age",
     story="""A node that returns after a long absence delivers its stored hints, however old they are.
 The tombstones of keys deleted meanwhile have been purged, so the old values return.""",
     source="Scylla issue 23712; Cassandra: max_hint_window must be below gc_grace_seconds",
-    layer="leaderless",
     caught_by=("resurrection", "lost write"),
-    level="leaderless",
     conditions=OUTSIDER | {"purge": "grace"},
     first_seed=2,
     seeds_max=200,
@@ -46,14 +48,12 @@ class HintOfAnyAge(Hints):
         return False
 
 
-@exhibit(
+@_exhibit(
     name="tombstone-purged-at-once",
     story="""A tombstone is purged as soon as the delete is done, to save space.
 A replica that missed the delete brings the value back, by read repair or anti-entropy.""",
     source="Riak, delete_mode = immediate; Dynamo §4.4: deleted items can resurface",
-    layer="leaderless",
     caught_by=("resurrection", "lost write"),
-    level="leaderless",
     conditions={"conflicts": "lww", "delete_share": 0.4, "has_movement": False, "purge": "grace"},
     seeds_max=30,
 )
@@ -66,14 +66,12 @@ class TombstonePurgedAtOnce(Tombstones):
         return Duration(0)
 
 
-@exhibit(
+@_exhibit(
     name="repaired-tombstone-forgets-hints",
     story="""Tombstones are purged as soon as a comparison of all owners has covered them, even if hints are
 still pending. A hint from a node that took no part in the repair replays the deleted value.""",
     source="Scylla issue 23712, eleven steps: tombstone_gc = repair and hints",
-    layer="leaderless",
     caught_by=("resurrection", "lost write"),
-    level="leaderless",
     conditions=OUTSIDER
     | {
         "purge": "repair",
@@ -93,14 +91,12 @@ class RepairedTombstoneForgetsHints(Tombstones):
         return Duration(0)
 
 
-@exhibit(
+@_exhibit(
     name="hint-dropped-when-sent",
     story="""A hint is dropped when it is sent, not when its owner has acknowledged it.
 With sloppy quorums the hint may have been the only copy of an acknowledged write.""",
     source="Dynamo §4.6: the stand-in may delete its copy once the transfer has succeeded",
-    layer="leaderless",
     caught_by=("lost write", "no convergence"),
-    level="leaderless",
     conditions={
         "sloppy": True,
         "write_level": "ONE",
@@ -133,14 +129,12 @@ class HintDroppedWhenSent(Hints):
             self.on_written(number)
 
 
-@exhibit(
+@_exhibit(
     name="new-owners-alone",
     story="""When nodes join or leave, reads and writes go to the new owners at once.
 They have not received the data yet, and the old owners are no longer asked.""",
     source="Cassandra's pending ranges, and what they are for; Raft §6 for the same mistake",
-    layer="leaderless",
     caught_by=("lost write",),
-    level="leaderless",
     conditions={
         "read_level": "QUORUM",
         "write_level": "QUORUM",
@@ -168,14 +162,13 @@ class NewOwnersAlone(Movement):
         return True
 
 
-@exhibit(
+@_exhibit(
     name="halves-never-meet-again",
     story="""Each half of a partition declares the other dead, and dead members are never contacted again.
 When the links heal, there are two separate clusters forever.""",
     source="hashicorp/serf: reconnect_interval; early gossip memberships without it",
     layer="swim",
     caught_by=("no convergence", "no progress"),
-    level="leaderless",
     conditions={
         "has_membership": True,
         "has_movement": False,
@@ -200,14 +193,13 @@ class HalvesNeverMeetAgain(Swim):
         return False
 
 
-@exhibit(
+@_exhibit(
     name="still-dead-after-its-return",
     story="""A member that returns with its old incarnation ignores the rumour that it is dead.
 It sends and receives messages, but all other members still consider it dead.""",
     source="Das et al. 2002, §4.2: only a member may refute, by a higher incarnation",
     layer="swim",
     caught_by=("no convergence",),
-    level="leaderless",
     conditions={
         "has_membership": True,
         "has_movement": False,

@@ -1,6 +1,7 @@
 """Bugs of durability: data is treated as stable before it is, or damage is ignored."""
 
 import asyncio
+from functools import partial
 from typing import Any
 
 from quorate.kernel import LogIndex, NodeId
@@ -15,6 +16,8 @@ from quorate.storage import DiskBase, WriteAheadLog
 from quorate.storage.blocks import BLOCK_HEADER_BYTES, BlockHeader, content_of
 from quorate.storage.extent import ExtentFile
 
+_exhibit = partial(exhibit, layer="storage", level="loop")
+
 BLACKOUTS = {
     "aims": {"black out": 0.6, "cut a follower, then isolate the leader": 0.6, "cut a voter, then its candidate": 0.4},
     "node_count": 3,
@@ -23,14 +26,12 @@ BLACKOUTS = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="no-fsync",
     story="""The log is written but never synced.
 Everything is fast, but whole clusters lose data when the power fails.""",
     source="PostgreSQL with fsync=off, Redis with appendfsync no",
-    layer="storage",
     caught_by=("divergence", "invariant", "not linearizable", "node stopped"),
-    level="loop",
     conditions=BLACKOUTS,
     seeds_max=20,
 )
@@ -47,14 +48,12 @@ class NoFsync(WriteAheadLog):
         self.flush()
 
 
-@exhibit(
+@_exhibit(
     name="ack-before-sync",
     story="""The log reports a block as stable when its sync starts, not when it ends.
 A power cut in between loses acknowledged data.""",
     source="group commit that tells its waiters at the wrong end",
-    layer="storage",
     caught_by=("divergence", "invariant", "not linearizable", "node stopped"),
-    level="loop",
     conditions=BLACKOUTS | {"sync_min_us": 4_000, "sync_max_us": 12_000},
     first_seed=3,
     seeds_max=60,
@@ -77,15 +76,13 @@ class AckBeforeSync(WriteAheadLog):
         self.flush()
 
 
-@exhibit(
+@_exhibit(
     name="sync-error-ignored",
     story="""fsync fails and the error is only logged. The pages look clean, and the log continues as if they were
 stored. The next power cut shows that they were not.""",
     source="PostgreSQL 'fsyncgate' 2018; Rebello et al. 2020",
-    layer="storage",
     caught_by=("divergence", "invariant", "not linearizable", "node stopped"),
     first_seed=3,
-    level="loop",
     conditions=BLACKOUTS | {"sync_error": 0.03},
     seeds_max=60,
 )
@@ -144,14 +141,13 @@ A block torn by a power cut is replayed as it is: holes, zeros, half an entry.""
 )
 
 
-@exhibit(
+@_exhibit(
     name="log-cut-before-checkpoint",
     story="""The log is truncated before the checkpoint that replaces it is written.
 After a crash in between, both are missing.""",
     source="ALICE (Pillai et al. 2014): ordering of updates in eleven applications",
     layer="server",
     caught_by=("divergence", "invariant", "node stopped", "not linearizable", "exception", "no progress"),
-    level="loop",
     conditions={
         "checkpoint_entry_count": 15,
         "trailing_entry_count": 0,
@@ -172,14 +168,12 @@ class LogCutBeforeCheckpoint(Replica):
         return await super().checkpoint()
 
 
-@exhibit(
+@_exhibit(
     name="checkpoint-without-sync",
     story="""A checkpoint is written to a new file and renamed over the old one, without a sync before the rename.
 After a power cut the file has the new name but not the content.""",
     source="the ext4 rename debate of 2009; ALICE (Pillai et al. 2014)",
-    layer="storage",
     caught_by=("node stopped", "divergence", "invariant", "exception"),
-    level="loop",
     conditions={
         "checkpoint_entry_count": 15,
         "aims": {"cut the power during a checkpoint": 0.8, "black out": 0.2},
@@ -231,14 +225,12 @@ class _HastyFile:
 DISK_FAULTS = {"has_disk_faults": True, "node_count": 3, "aims": {}}
 
 
-@exhibit(
+@_exhibit(
     name="log-end-only-in-the-log",
     story="""Only the log says where the log ends, so a lost tail looks like a torn write.
 The node votes without entries that it has acknowledged, and the new leader removes them from the intact disks.""",
     source="Alagappan et al. 2018, Protocol-Aware Recovery for Consensus-Based Storage",
-    layer="storage",
     caught_by=("lost write", "invariant"),
-    level="loop",
     conditions=DISK_FAULTS,
     first_seed=3,
 )

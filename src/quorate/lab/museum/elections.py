@@ -1,10 +1,13 @@
 """Bugs in elections: two leaders in one term, or a leader without all committed entries."""
 
+from functools import partial
 from typing import Any
 
 from quorate.kernel import Message, NodeId, Record, Send
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.raft import Candidate, HardState, Leader, Raft, RequestVote, VoteResult
+
+_exhibit = partial(exhibit, layer="raft", level="core", caught_by=("invariant",))
 
 # A forgotten vote shows only if a voter restarts between the requests of two candidates of one term.
 REVOLT = {
@@ -15,14 +18,11 @@ REVOLT = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="vote-not-persisted",
     story="""A voter keeps its vote in memory and persists only the term.
 After a restart it votes again in the same term: two leaders in one term, and acknowledged writes are lost.""",
     source="PySyncObj (the vote is a field of the object, never of the journal); Raft, Figure 2, persistent state",
-    layer="raft",
-    caught_by=("invariant",),
-    level="core",
     first_seed=35,
     conditions={
         "aims": {"restart a voter at once": 0.9, "isolate a new leader": 0.6, "crash a proposing leader": 0.3},
@@ -40,14 +40,12 @@ class VoteNotPersisted(Raft):
         return (HardState(self.term, None),)
 
 
-@exhibit(
+@_exhibit(
     name="term-not-persisted",
     story="""Neither term nor vote is persisted: only the log survives a restart.
 A restarted node starts with an old term and votes again in terms in which it has already voted.""",
     source="Raft, Figure 2: currentTerm must be on stable storage before a node answers",
-    layer="raft",
     caught_by=("invariant", "node stopped"),
-    level="core",
     conditions=REVOLT,
     first_seed=2,
     seeds_max=150,
@@ -59,14 +57,11 @@ class TermNotPersisted(Raft):
         return ()
 
 
-@exhibit(
+@_exhibit(
     name="votes-for-every-candidate",
     story="""A voter grants its vote to every candidate of its term whose log is up to date, without checking
 whether it has already voted in this term.""",
     source="Raft §5.2: at most one candidate in a term, first come, first served",
-    layer="raft",
-    caught_by=("invariant",),
-    level="core",
     conditions={"pre_vote": False, "lease_reads": False},
     first_seed=5,
     seeds_max=80,
@@ -78,14 +73,11 @@ class VotesForEverybody(Raft):
         return self.leader is None and self.node != candidate
 
 
-@exhibit(
+@_exhibit(
     name="no-up-to-date-check",
     story="""A voter grants its vote without comparing logs.
 A candidate that lacks committed entries is elected and overwrites them.""",
     source="Raft §5.4.1, the election restriction",
-    layer="raft",
-    caught_by=("invariant",),
-    level="core",
     conditions={"aims": {"isolate a proposing leader": 0.4, "crash a proposing leader": 0.3}},
     seeds_max=25,
 )
@@ -96,14 +88,11 @@ class NoUpToDateCheck(Raft):
         return True
 
 
-@exhibit(
+@_exhibit(
     name="repeated-votes-counted",
     story="""A candidate counts responses, not voters: a duplicated message counts as a second vote.
 Two candidates can both count a majority.""",
     source="common in first implementations that trust the network to deliver once",
-    layer="raft",
-    caught_by=("invariant",),
-    level="core",
     conditions={"node_count": 5, "pre_vote": False, "lease_reads": False, "repeat_share": 0.5},
     seeds_max=60,
 )
@@ -121,14 +110,12 @@ class RepeatedVotesCounted(Raft):
         super()._on_vote_result(sender, message)
 
 
-@exhibit(
+@_exhibit(
     name="promises-before-the-write",
     story="""Votes and acknowledgements are sent before they are persisted.
 A power cut in between loses state on which other nodes already rely.""",
     source="Raft, Figure 2: persistent state is updated on stable storage before responding",
-    layer="raft",
     caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={
         "aims": {
             "cut a voter, then its candidate": 0.5,
@@ -150,14 +137,12 @@ class PromisesBeforeTheWrite(Raft):
         self._emit(Send(to, message, eager=True))
 
 
-@exhibit(
+@_exhibit(
     name="obeys-deposed-leaders",
     story="""A follower accepts entries without comparing the leader's term with its own.
 A deposed leader that returns from a partition overwrites entries that the current leader has committed.""",
     source="Raft §5.1: a server that receives a request with a stale term rejects it",
-    layer="raft",
     caught_by=("invariant", "node stopped", "not linearizable"),
-    level="core",
     conditions={"aims": {"isolate a proposing leader": 0.5, "isolate a new leader": 0.3}},
     first_seed=5,
     seeds_max=200,

@@ -1,6 +1,7 @@
 """Bugs of leaderless keyspaces: lost writes, writes applied twice, and growing siblings."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from quorate.clocks import HybridStamp
 from quorate.kernel import NodeId, milliseconds, seconds
@@ -12,6 +13,8 @@ from quorate.protocols.leaderless.reads import PendingRead, Reads
 from quorate.protocols.leaderless.stamps import Stamper
 from quorate.protocols.leaderless.writes import PendingWrite, Writes
 from quorate.sim import DiskPolicy
+
+_exhibit = partial(exhibit, layer="leaderless", level="leaderless")
 
 # Every read overlaps every acknowledged write, and a read repairs the cells that it saw before it answers.
 QUORUMS = {
@@ -32,14 +35,12 @@ OFTEN = {"gap_min": 50_000_000, "gap_max": 300_000_000, "span_min": 50_000_000, 
 SLOW_DISK = DiskPolicy(sync_min=milliseconds(5), sync_max=milliseconds(25))
 
 
-@exhibit(
+@_exhibit(
     name="copy-acknowledged-before-disk",
     story="""A replica acknowledges a write that it holds only in memory, and the coordinator counts its own copy in
 the same way. A power cut loses a write that a quorum had acknowledged.""",
     source="Dynamo §6: an object buffer in memory trades durability; hinted writes without fsync in Cassandra",
-    layer="leaderless",
     caught_by=("lost write",),
-    level="leaderless",
     conditions=QUORUMS
     | {
         "mix_fields": OFTEN | {"tear": 20, "pause": 0, "stall": 0, "crash": 0},
@@ -82,14 +83,12 @@ The quorum is reached, but the result is the nearest replica's value, however ol
 )
 
 
-@exhibit(
+@_exhibit(
     name="answer-before-the-repair",
     story="""A read that finds differing replicas answers with the newest value and repairs afterwards.
 A later read from another quorum can miss that value: quorum reads are not monotonic.""",
     source="Cassandra, read_repair = NONE against BLOCKING (CASSANDRA-10726)",
-    layer="leaderless",
     caught_by=("lost write",),
-    level="leaderless",
     conditions=QUORUMS
     | {
         "mix_fields": OFTEN | {"crash": 12, "partition": 6, "pause": 0, "stall": 0, "clog": 0, "skew": 0, "tear": 0},
@@ -109,14 +108,12 @@ class AnswerBeforeTheRepair(Reads):
         self._answer(read)
 
 
-@exhibit(
+@_exhibit(
     name="hint-counted-as-a-copy",
     story="""The coordinator's own hint counts towards the write quorum, as if a replica had the write.
 Reads do not include hints, so a quorum read misses the write.""",
     source="Cassandra, CASSANDRA-2034 and the documentation of level ANY: a hint satisfies ANY and nothing else",
-    layer="leaderless",
     caught_by=("lost write",),
-    level="leaderless",
     conditions=QUORUMS | {"has_hints": True},
     seeds_max=30,
 )
@@ -129,14 +126,12 @@ class HintCountedAsACopy(Writes):
             self._count_when_durable(self._step.ordinal, write.number, owner)
 
 
-@exhibit(
+@_exhibit(
     name="increment-sent-twice-counts-twice",
     story="""A node that owns no copy forwards an increment to an owner, gets no reply, and sends it again.
 The owner does not remember that it has applied it.""",
     source="Cassandra counters before 2.1 (CASSANDRA-4775): a retry after a time-out counts twice",
-    layer="leaderless",
     caught_by=("applied twice",),
-    level="leaderless",
     conditions={"node_count": 6, "lose_share": 0.2, "has_movement": False},
     seeds_max=30,
 )
@@ -149,15 +144,13 @@ class IncrementCountsTwice(Answers):
         return super().admit(origin)
 
 
-@exhibit(
+@_exhibit(
     name="stamped-by-the-wall-clock",
     story="""Writes are stamped with the coordinator's wall clock alone.
 A client reads a value, then writes another through a node whose clock is behind. The write is acknowledged, but the
 older value wins: last writer wins, by the wrong clock.""",
     source="Kingsbury 2013, 'The trouble with timestamps' (Cassandra, Riak with last-write-wins)",
-    layer="leaderless",
     caught_by=("swallowed write",),
-    level="leaderless",
     conditions={"conflicts": "lww", "jump_max": 2_000_000_000, "mix_fields": {"skew": 6, "jump_max": 2_000_000_000}},
     seeds_max=40,
 )
@@ -170,14 +163,12 @@ class StampedByTheWallClock(Stamper):
         return super().stamp(wall_ns, ())
 
 
-@exhibit(
+@_exhibit(
     name="last-arrival-wins",
     story="""A replica keeps the write that arrives last, not the one that was written last.
 Replicas that receive two writes in different orders differ forever, or lose an acknowledged write.""",
     source="the Thomas write rule, left out; Jepsen on early multi-master stores",
-    layer="leaderless",
     caught_by=("lost write", "no convergence", "invariant"),
-    level="leaderless",
     conditions={"conflicts": "lww", "has_movement": False},
     seeds_max=20,
 )
@@ -190,15 +181,13 @@ class LastArrivalWins(LastWriterWins):
         return self.check(theirs)
 
 
-@exhibit(
+@_exhibit(
     name="siblings-by-version-vector",
     story="""A write whose context lacks any of the server's values is stored beside all of them: with one version
 vector for the whole key, the server cannot tell which values the writer had seen. Two clients that take turns create
 more and more siblings, without a failure and without real concurrency.""",
     source="riak_kv pull 746 and riak_cs pull 1006: sibling explosion, cured by dotted version vectors",
-    layer="leaderless",
     caught_by=("sibling explosion",),
-    level="leaderless",
     conditions={"conflicts": "siblings", "has_movement": False, "delete_share": 0.0},
     seeds_max=20,
 )
@@ -213,14 +202,12 @@ class SiblingsByVersionVector(Siblings):
         return super().change(part, change, actor=actor, stamp=stamp, context=b"")
 
 
-@exhibit(
+@_exhibit(
     name="actor-used-again-after-a-lost-disk",
     story="""A node that lost its disk restarts with its old actor id and counts from the beginning.
 Replicas treat its new increments as old ones that they already have.""",
     source="riak_kv pull 1070: a vnode that lost data must not reuse dots; key epochs",
-    layer="leaderless",
     caught_by=("lost write", "no convergence"),
-    level="leaderless",
     conditions={
         "wipe_max": 1,
         "mix_fields": {"wipe": 8},

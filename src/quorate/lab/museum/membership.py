@@ -1,10 +1,14 @@
 """Bugs in changes of members, which lead to two disjoint majorities."""
 
+from functools import partial
+
 from quorate.kernel import LogIndex
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.ordering import CONFIGURATION, CONFIGURATIONS, Configuration, Proposed, Reconfigure
 from quorate.protocols.quorums import JointQuorum, MajorityQuorum
 from quorate.protocols.raft import Leader, Raft
+
+_exhibit = partial(exhibit, layer="raft", level="core", caught_by=("invariant", "not linearizable"))
 
 CHURN = {
     "has_operator": True,
@@ -17,15 +21,12 @@ CHURN = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="single-server-change-2015",
     story="""Members are changed one at a time, without joint consensus, and a new leader may begin a change before it
 has committed an entry of its own term. Two leaders of different terms each change one member of an even number of
 voters, and their majorities need not meet.""",
     source="Ongaro, raft-dev, 10 July 2015, 'bug in single-server membership changes'",
-    layer="raft",
-    caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={
         "has_operator": True,
         "lease_reads": False,
@@ -65,14 +66,11 @@ class SingleServerChange(Raft):
         self._answer(Proposed(call.token, index, self.term))
 
 
-@exhibit(
+@_exhibit(
     name="straight-to-the-new-members",
     story="""A leader switches from the old members to any new ones in one step.
 A majority of the old members and a majority of the new ones can decide independently.""",
     source="Raft §6, Figure 10: why joint consensus",
-    layer="raft",
-    caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions=CHURN | {"node_count": 5, "operator_ms": 200},
     first_seed=3,
     seeds_max=60,
@@ -92,14 +90,11 @@ class StraightToTheNewMembers(Raft):
         self._answer(Proposed(call.token, index, self.term))
 
 
-@exhibit(
+@_exhibit(
     name="joint-counts-only-the-new",
     story="""During a change only the new majority is counted.
 The old majority, which has not received the change, elects another leader.""",
     source="Raft §6: agreement requires separate majorities from both configurations",
-    layer="raft",
-    caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions=CHURN | {"node_count": 5, "operator_ms": 200},
     seeds_max=80,
 )
@@ -111,14 +106,11 @@ class JointCountsOnlyTheNew(Raft):
         self.quorum = JointQuorum(self.configuration.voters, ())
 
 
-@exhibit(
+@_exhibit(
     name="learner-counted",
     story="""A leader counts learners among the holders of an entry.
 The entry is committed on nodes without a vote, and the voters elect a leader that lacks it.""",
     source="thesis §4.2.1: non-voting servers are not counted for majorities",
-    layer="raft",
-    caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={
         "has_operator": True,
         "lease_reads": False,

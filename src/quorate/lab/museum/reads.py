@@ -1,5 +1,6 @@
 """Bugs that cause stale reads."""
 
+from functools import partial
 from typing import Any
 
 from quorate.kernel import LogIndex, NodeId
@@ -8,6 +9,9 @@ from quorate.protocols.raft import Leader, Raft
 from quorate.replication import Group
 from quorate.replication.reads import Reads
 
+_exhibit = partial(exhibit, layer="raft", level="core", caught_by=("not linearizable",))
+
+_BUSY_WITH_LEASES = {"lease_reads": True, "operations_per_second": 400, "worker_count": 12, "node_count": 5}
 STALE = {
     "aims": {"isolate a proposing leader": 0.6, "isolate a new leader": 0.5, "pause a proposing leader": 0.3},
     "lease_reads": False,
@@ -15,14 +19,11 @@ STALE = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="read-without-barrier",
     story="""A leader answers reads from its own state without confirming its leadership with a quorum.
 Behind a partition it keeps answering for a while, with stale data.""",
     source="Jepsen 2014, etcd and Consul: stale reads; Raft §8",
-    layer="raft",
-    caught_by=("not linearizable",),
-    level="core",
     conditions=STALE,
     seeds_max=40,
 )
@@ -33,14 +34,11 @@ class ReadWithoutBarrier(Raft):
         self._answer_read(token, requester, self.commit_index)
 
 
-@exhibit(
+@_exhibit(
     name="read-before-first-commit",
     story="""A new leader confirms reads by a round of heartbeats, but does not wait until an entry of its own term is
 committed. Until then it does not know all entries that its predecessor committed.""",
     source="Raft §8 and thesis §6.4: the no-op entry",
-    layer="raft",
-    caught_by=("not linearizable",),
-    level="core",
     conditions={
         "aims": {"crash a proposing leader": 0.6, "cut the power of a proposing leader": 0.4},
         "lease_reads": False,
@@ -58,23 +56,17 @@ class ReadBeforeFirstCommit(Raft):
             role.first_index = first_index
 
 
-@exhibit(
+@_exhibit(
     name="lease-on-a-drifting-clock",
     story="""A leader uses its lease for longer than the followers' clocks allow: no bound on drift is subtracted,
 although the durations are measured by different clocks. The followers elect a new leader while the old one still
 reads.""",
     source="thesis §6.4.1: safe only while drift is bounded",
-    layer="raft",
-    caught_by=("not linearizable",),
-    level="core",
     conditions={
-        "lease_reads": True,
+        **_BUSY_WITH_LEASES,
         "drift_ppb_max": 9_900_000,
         "aims": {"skew and isolate the leader": 0.9, "isolate a proposing leader": 0.5},
         "has_operator": False,
-        "operations_per_second": 400,
-        "worker_count": 12,
-        "node_count": 5,
     },
     seeds_max=150,
 )
@@ -87,21 +79,15 @@ class LeaseOnADriftingClock(Raft):
         return self.now - role.leased_at < self.config.election_timeout * 5 // 4
 
 
-@exhibit(
+@_exhibit(
     name="lease-from-the-answer",
     story="""The lease is measured from the arrival of a quorum's responses, not from the sending of the request.
 On a slow link the voters' promise started, and ends, long before.""",
     source="Gray & Cheriton 1989 measure a lease from the request; thesis §6.4.1",
-    layer="raft",
-    caught_by=("not linearizable",),
-    level="core",
     conditions={
-        "lease_reads": True,
+        **_BUSY_WITH_LEASES,
         "aims": {"clog and isolate the leader": 0.9},
         "has_operator": False,
-        "operations_per_second": 400,
-        "worker_count": 12,
-        "node_count": 5,
     },
     seeds_max=150,
 )
@@ -115,22 +101,16 @@ class LeaseFromTheAnswer(Raft):
             role.leased_at = self.now
 
 
-@exhibit(
+@_exhibit(
     name="transfer-keeps-the-lease",
     story="""A leader that has asked another node to campaign still reads under its lease.
 The transfer makes voters ignore that lease, so another node may already lead and write.""",
     source="thesis §3.10 with §6.4.1",
-    layer="raft",
-    caught_by=("not linearizable",),
-    level="core",
     conditions={
-        "lease_reads": True,
+        **_BUSY_WITH_LEASES,
         "has_operator": True,
         "operator_ms": 250,
         "aims": {"isolate a leader that hands over": 0.9},
-        "operations_per_second": 400,
-        "worker_count": 12,
-        "node_count": 5,
     },
     seeds_max=60,
 )
@@ -142,13 +122,12 @@ class TransferKeepsTheLease(Raft):
         return super()._has_lease(role)
 
 
-@exhibit(
+@_exhibit(
     name="stale-leader-answers",
     story="""A node that considers itself leader answers reads from its own state at once, without a round or a lease.
 While it is paused or partitioned, another leader has committed writes.""",
     source="every primary that serves reads from its own memory",
     layer="replication",
-    caught_by=("not linearizable",),
     level="loop",
     conditions=STALE | {"operations_per_second": 300, "worker_count": 8},
     first_seed=7,
@@ -166,12 +145,11 @@ class StaleLeaderAnswers(Group):
             super().read(command, caller)
 
 
-@exhibit(
+@_exhibit(
     name="read-from-any-replica",
     story="""Every node answers reads from its own state, however far it is behind.""",
     source="ZooKeeper reads without sync, Cassandra at ONE: fine when declared, wrong when not",
     layer="replication",
-    caught_by=("not linearizable",),
     level="loop",
     conditions={},
     first_seed=2,
@@ -186,12 +164,11 @@ class ReadFromAnyReplica(Group):
         self.callers.mark([caller])
 
 
-@exhibit(
+@_exhibit(
     name="read-before-applied",
     story="""A node has a confirmed barrier for a read, but answers before it has applied the log up to it.""",
     source="thesis §6.4, step 4: wait until the state machine has advanced at least as far as readIndex",
     layer="replication",
-    caught_by=("not linearizable",),
     first_seed=17,
     level="loop",
     conditions={},

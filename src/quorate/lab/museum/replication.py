@@ -1,9 +1,13 @@
 """Bugs in log replication: entries are counted, truncated or acknowledged wrongly."""
 
+from functools import partial
+
 from quorate.kernel import LogIndex, NodeId, Send
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.ordering import Entry, SnapshotMarker
 from quorate.protocols.raft import Append, AppendEntries, AppendResult, Leader, Probe, Progress, Raft
+
+_exhibit = partial(exhibit, layer="raft", level="core")
 
 LEADER_FALLS = {
     "aims": {"cut the power of a proposing leader": 0.5, "crash a proposing leader": 0.3, "black out": 0.2},
@@ -11,15 +15,13 @@ LEADER_FALLS = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="figure-8",
     story="""A leader commits entries of older terms by counting their holders.
 Such an entry can be on a majority and still be overwritten by a leader that does not have it.
 It takes five nodes, and four leaders in a row that each fail in the middle of replication.""",
     source="Ongaro & Ousterhout 2014, §5.4.2 and Figure 8",
-    layer="raft",
     caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={
         "node_count": 5,
         "pre_vote": False,
@@ -45,14 +47,12 @@ class CountsOlderTerms(Raft):
         return True
 
 
-@exhibit(
+@_exhibit(
     name="leader-counts-itself-early",
     story="""A leader counts itself among the holders of an entry before its own write is stable.
 With one follower that is a majority. If the leader loses power, only one node of three holds the entry.""",
     source="Raft thesis §10.2.1 allows the parallel write and asks for exactly this care",
-    layer="raft",
     caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions=LEADER_FALLS | {"node_count": 3},
     first_seed=9,
     seeds_max=150,
@@ -65,14 +65,12 @@ class LeaderCountsItselfEarly(Raft):
         return super()._maybe_commit(role)
 
 
-@exhibit(
+@_exhibit(
     name="follower-acks-before-sync",
     story="""A follower acknowledges entries that it holds only in memory.
 After a power cut, an entry that was acknowledged to clients is no longer on a majority.""",
     source="Raft, Figure 2; the default of systems that acknowledge from the page cache",
-    layer="raft",
     caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={
         "node_count": 3,
         "lease_reads": False,
@@ -92,14 +90,12 @@ class FollowerAcksBeforeSync(Raft):
             super()._acknowledge(sender, message, matched)
 
 
-@exhibit(
+@_exhibit(
     name="follower-acks-beyond",
     story="""A follower acknowledges the end of its own log instead of the end of the received entries.
 A tail of an old leader's entries is then taken for the new leader's, and committed without being replicated.""",
     source="Raft §5.3: matchIndex is what is known to be replicated, not what the follower has",
-    layer="raft",
     caught_by=("invariant", "not linearizable"),
-    level="core",
     conditions={"aims": {"isolate a proposing leader": 0.6, "isolate a proposing leader with one other": 0.4}},
     seeds_max=80,
 )
@@ -110,14 +106,12 @@ class FollowerAcksBeyond(Raft):
         super()._acknowledge(sender, message, self.log.last_index)
 
 
-@exhibit(
+@_exhibit(
     name="truncates-on-stale-append",
     story="""A follower truncates its log to the entries of an AppendEntries, even if it already holds all of them.
 A late message, overtaken by a newer one, removes entries that were acknowledged and committed.""",
     source="Raft §5.3 and Figure 2, AppendEntries step 3: only a conflict truncates",
-    layer="raft",
     caught_by=("invariant", "not linearizable", "node stopped"),
-    level="core",
     conditions={"reorder_share": 0.5, "repeat_share": 0.3, "aims": {"cut the power of a proposing leader": 0.4}},
     seeds_max=60,
 )
@@ -134,14 +128,12 @@ class TruncatesOnStaleAppend(Raft):
         self._use_configuration()
 
 
-@exhibit(
+@_exhibit(
     name="commits-beyond-the-message",
     story="""A follower commits up to the leader's commit index as far as its own log reaches, not only up to the last
 entry that the message covers. The rest may be the tail of another leader, which is then applied.""",
     source="Raft Figure 2, AppendEntries step 5: min(leaderCommit, index of last new entry)",
-    layer="raft",
     caught_by=("invariant", "not linearizable", "node stopped", "divergence"),
-    level="core",
     conditions={"aims": {"isolate a proposing leader": 0.6, "crash a proposing leader": 0.3}},
     seeds_max=20,
 )
@@ -158,14 +150,12 @@ class CommitsBeyondTheMessage(Raft):
         super()._commit_from_leader(max(index, min(self._heard_commit, self.log.last_index)))
 
 
-@exhibit(
+@_exhibit(
     name="next-index-never-backs-up",
     story="""A leader that is refused retries with the same index again and again.
 A follower whose log differs from the leader's never catches up, and one more crash stops the cluster.""",
     source="Raft §5.3: the leader decrements nextIndex and retries",
-    layer="raft",
     caught_by=("no progress",),
-    level="core",
     conditions={"aims": {"isolate a proposing leader": 0.6}, "has_operator": False},
     seeds_max=30,
 )
@@ -178,14 +168,12 @@ class NextIndexNeverBacksUp(Raft):
         progress.phase = Probe(is_waiting=True)
 
 
-@exhibit(
+@_exhibit(
     name="snapshot-over-newer-state",
     story="""A node installs every snapshot that it receives, even one that is older than its applied state.
 Its state goes back in time, and committed entries are missing from it.""",
     source="Raft §7: a snapshot that describes a prefix of the log is not installed over it",
-    layer="raft",
     caught_by=("node stopped", "invariant", "divergence", "not linearizable"),
-    level="core",
     conditions={"trailing_entry_count": 0, "checkpoint_entry_count": 8},
     first_seed=5,
     seeds_max=40,

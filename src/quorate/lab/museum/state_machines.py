@@ -1,6 +1,7 @@
 """Bugs that make a state machine depend on more than the log."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from quorate.kernel import LogIndex, RequestKey
 from quorate.lab.museum.bug import exhibit
@@ -10,6 +11,8 @@ from quorate.store import Command, KeyValueStore, Reply
 from quorate.store.random_stream import Stream
 from quorate.store.state.sessions import Sessions
 
+_exhibit = partial(exhibit, layer="store", level="loop", caught_by=("divergence",))
+
 RESTARTS = {
     "aims": {"crash a proposing leader": 0.3, "cut the power of a follower that takes entries": 0.3},
     "checkpoint_entry_count": 20,
@@ -17,14 +20,12 @@ RESTARTS = {
 }
 
 
-@exhibit(
+@_exhibit(
     name="double-apply-after-restart",
     story="""A checkpoint records an index that is slightly behind its content.
 After a restart the entries in between are applied again.""",
     source="thesis §6.3; any snapshot whose index is taken before its content",
-    layer="store",
     caught_by=("divergence", "not linearizable"),
-    level="loop",
     conditions=RESTARTS | {"trailing_entry_count": 20},
     first_seed=27,
     seeds_max=100,
@@ -37,14 +38,11 @@ class DoubleApplyAfterRestart(KeyValueStore):
         self.applied_index = LogIndex(max(0, self.applied_index - 2))
 
 
-@exhibit(
+@_exhibit(
     name="apply-by-the-local-clock",
     story="""A replica expires keys by its own clock when it applies an entry, not by the time in the entry.
 Replicas disagree about which keys exist, and commands that depend on it have different effects.""",
     source="Schneider 1990: a state machine is a function of its commands",
-    layer="store",
-    caught_by=("divergence",),
-    level="loop",
     conditions={"has_chores": True},
     seeds_max=10,
 )
@@ -63,15 +61,12 @@ class ApplyByTheLocalClock(Replica):
         return state
 
 
-@exhibit(
+@_exhibit(
     name="chance-in-apply",
     story="""A random command (SPOP) uses the process's generator instead of one that is derived from the log.
 Each replica removes a different member.""",
     source="Schneider 1990; Redis replicates SPOP as SREM for this reason",
-    layer="store",
-    caught_by=("divergence",),
     first_seed=14,
-    level="loop",
     conditions={"has_chores": True},
     seeds_max=60,
 )
@@ -87,14 +82,12 @@ class ChanceInApply(Replica):
         return state
 
 
-@exhibit(
+@_exhibit(
     name="snapshot-forgets-sessions",
     story="""A snapshot contains the keys, but not the table of each client's last request.
 After it is installed, a retried request is applied a second time.""",
     source="thesis §6.3: the table of sessions is part of the snapshot",
-    layer="store",
     caught_by=("divergence", "not linearizable"),
-    level="loop",
     conditions=RESTARTS | {"worker_count": 6},
     first_seed=3,
     seeds_max=60,
@@ -107,14 +100,12 @@ class SnapshotForgetsSessions(Sessions):
         return []
 
 
-@exhibit(
+@_exhibit(
     name="no-session-check",
     story="""Request numbers are sent with the commands, but never checked.
 If a client retries after a timeout, its command is applied twice.""",
     source="thesis §6.3: exactly once needs the state machine's help",
-    layer="store",
     caught_by=("not linearizable",),
-    level="loop",
     conditions=RESTARTS | {"worker_count": 6},
     first_seed=8,
     seeds_max=40,
@@ -127,14 +118,11 @@ class NoSessionCheck(Sessions):
         return run()
 
 
-@exhibit(
+@_exhibit(
     name="checkpoint-without-expiry",
     story="""A checkpoint stores the values of keys, but not their expiry times.
 After a restart, keys that should expire stay, on this replica only.""",
     source="an index that is derived in memory and not rebuilt",
-    layer="store",
-    caught_by=("divergence",),
-    level="loop",
     conditions=RESTARTS,
     first_seed=3,
     seeds_max=40,
@@ -147,14 +135,11 @@ class CheckpointWithoutExpiry(KeyValueStore):
         self.expiries.unread = None
 
 
-@exhibit(
+@_exhibit(
     name="versions-restart",
     story="""The counter of versions is kept in memory only.
 After a restart a replica reuses versions, and a compare-and-set succeeds that must fail.""",
     source="the ABA problem",
-    layer="store",
-    caught_by=("divergence",),
-    level="loop",
     conditions=RESTARTS,
     seeds_max=15,
 )

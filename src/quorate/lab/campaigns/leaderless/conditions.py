@@ -7,6 +7,7 @@ import msgspec
 from quorate.kernel import MICROSECOND, MILLISECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.lab.campaigns.aims import AIM_NAMES
+from quorate.lab.campaigns.conditions import draw_link
 from quorate.protocols.leaderless import Purge, ReadRepair
 from quorate.sim import Atlas, Choices, DiskPolicy, LinkPolicy, Mix, Stream
 
@@ -207,15 +208,7 @@ def _draw_weights(dice: Stream) -> dict[str, Any]:
 
 
 def _draw_link(dice: Stream, fixed: dict[str, Any]) -> LinkPolicy:
-    is_far = dice.chance(0.3)
-    link = LinkPolicy(
-        latency=Duration((dice.between(1_000, 15_000) if is_far else dice.between(50, 500)) * MICROSECOND),
-        jitter=Duration((dice.between(1_000, 20_000) if is_far else dice.between(0, 1_000)) * MICROSECOND),
-        lose=dice.below(15) / 100 if dice.chance(0.4) else 0.0,
-        repeat=dice.below(20) / 100 if dice.chance(0.4) else 0.0,
-        reorder=dice.below(20) / 100 if dice.chance(0.4) else 0.0,
-        reorder_delay=Duration(dice.between(1, 60) * MILLISECOND),
-    )
+    link = draw_link(dice, lossy_share=0.4, percent_max=15)
     if "latency_ms" in fixed:
         latency = Duration(fixed["latency_ms"] * MILLISECOND)
         link = msgspec.structs.replace(link, latency=latency, jitter=latency)

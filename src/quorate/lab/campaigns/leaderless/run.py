@@ -6,13 +6,12 @@ from random import Random
 import msgspec
 
 from quorate.kernel import MILLISECOND, SECOND, Event, NodeId, Output, Record, marks, seconds
-from quorate.lab.campaigns.aims import Aimer
 from quorate.lab.campaigns.invariants import traced
 from quorate.lab.campaigns.leaderless.clients import CALL_TIMEOUT_NS, OUTSIDER, Clients
 from quorate.lab.campaigns.leaderless.conditions import REQUEST_TIMEOUT, LeaderlessConditions, draw_leaderless
 from quorate.lab.campaigns.leaderless.oracle import Oracle
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
-from quorate.lab.campaigns.outcome import conclude
+from quorate.lab.campaigns.outcome import FaultyRun, conclude
 from quorate.protocols import leaderless, swim
 from quorate.protocols.anti_entropy import AntiEntropyConfig
 from quorate.protocols.leaderless import (
@@ -54,7 +53,7 @@ CONVERGENCE_BOUND = seconds(120)
 JUMPS_MAX = 12
 
 
-class LeaderlessRun:
+class LeaderlessRun(FaultyRun):
     """One run; see the module."""
 
     def __init__(
@@ -99,24 +98,11 @@ class LeaderlessRun:
         self.nemesis = Nemesis(
             world, {int(node): host for node, host in self.cluster.hosts.items()}, atlas=conditions.atlas
         )
-        self.aimer = Aimer(
-            self.nemesis,
-            {} if options.faults is not None else conditions.aims,
-            nodes=self.nodes,
-            leader=lambda: None,
-            dice=world.choices.stream("aims"),
-        )
-        if options.faults is not None:
-            self.nemesis.follow(options.faults)
-            return
-        if conditions.has_outsider:
+        self._aim(conditions.aims, self.nodes, lambda: None)
+        if conditions.has_outsider and options.faults is None:
             self.nemesis.follow(self._absences())
         if conditions.has_random_faults:
-            span = options.time - conditions.calm
-            schedule = FaultSchedule.drawn(
-                world.choices.stream("schedule"), numbers, seconds(span / SECOND), conditions.mix
-            )
-            self.nemesis.follow(schedule)
+            self._draw_faults(numbers, seconds((options.time - conditions.calm) / SECOND), conditions.mix)
 
     def _absences(self) -> FaultSchedule:
         """Return the absences of the outsider, each longer than the grace period."""
@@ -402,12 +388,4 @@ def run_leaderless(
     world.links.policy, world.disk_policy = conditions.link, conditions.disk
     with world:
         run = kind(options, world, conditions, is_traced=trace)
-        return conclude(
-            options,
-            world,
-            run.run,
-            nemesis=run.nemesis,
-            operations=run.clients.outcomes,
-            node_count=conditions.node_count,
-            began=began,
-        )
+        return conclude(run, run.clients.outcomes, conditions.node_count, began=began)
