@@ -27,7 +27,7 @@ ANTI: Final = RW | RWP
 NAMES: Final = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime", WRP: "wrp", RWP: "rwp"}
 
 
-# Transactions whose reachability is computed at once. This bounds the memory of `closes_with_one_anti`.
+# Transactions whose reachability is computed at once. This bounds the memory of `_closes`.
 _PORTION: Final = 4_096
 
 
@@ -90,14 +90,16 @@ class Graph:
 
         Complexity: O(edges).
         """
-        nodes = self._core(kinds, range(self.size) if within is None else within)
+        within = range(self.size) if within is None else within
+        free = dict.fromkeys(self._free(kinds, within))
+        nodes = dict.fromkeys(node for node in within if node not in free)
         return [part for part in components(nodes, lambda node: self._targets(node, kinds, nodes)) if len(part) > 1]
 
     def _targets(self, node: int, kinds: int, nodes: dict[int, None]) -> list[int]:
         return [target for target, bits in self.edges[node].items() if bits & kinds and target in nodes]
 
-    def _core(self, kinds: int, within: Sequence[int]) -> dict[int, None]:
-        """Repeatedly remove transactions without predecessors. Return the rest, which is empty if there is no cycle."""
+    def _free(self, kinds: int, within: Sequence[int]) -> list[int]:
+        """Return the transactions that are neither on a cycle nor behind one, in topological order."""
         is_all = len(within) == self.size
         inside = dict.fromkeys(within)
         incoming = [0] * self.size
@@ -106,15 +108,13 @@ class Graph:
                 if bits & kinds and (is_all or target in inside):
                     incoming[target] += 1
         work = [node for node in within if not incoming[node]]
-        left = len(within) - len(work)
-        while work:
-            for target, bits in self.edges[work.pop()].items():
+        for node in work:
+            for target, bits in self.edges[node].items():
                 if bits & kinds and (is_all or target in inside):
                     incoming[target] -= 1
                     if not incoming[target]:
                         work.append(target)
-                        left -= 1
-        return dict.fromkeys(node for node in within if incoming[node]) if left else {}
+        return work
 
     def path(self, source: int, target: int, kinds: int, within: dict[int, None]) -> list[int] | None:
         """Return the shortest path over edges of some kinds, both ends included. Complexity: O(edges within)."""
@@ -176,23 +176,8 @@ class Graph:
         Complexity: O(edges × n / 64) bit operations, in batches of bounded memory.
         """
         inside = dict.fromkeys(within)
-        order = self._sorted(base, within, inside)
-        sources = [node for node in order if any(b & ANTI and t in inside for t, b in self.edges[node].items())]
-        for first in range(0, len(sources), _PORTION):
-            bit = {node: 1 << place for place, node in enumerate(sources[first : first + _PORTION])}
-            # Node → bits of the sources that it reaches over base edges.
-            reach: dict[int, int] = {}
-            for node in reversed(order):
-                bits = bit.get(node, 0)
-                for target, kinds in self.edges[node].items():
-                    if kinds & base and target in inside:
-                        bits |= reach[target]
-                reach[node] = bits
-            for node, own in bit.items():
-                for target, kinds in self.edges[node].items():
-                    if kinds & ANTI and target in inside and reach[target] & own:
-                        return True
-        return False
+        sources = [node for node in within if any(b & ANTI and t in inside for t, b in self.edges[node].items())]
+        return self._closes(sources, ANTI, base, within)
 
     def closes_through_one(self, kinds: int, readers: dict[int, None], within: Sequence[int]) -> bool:
         """Return whether a cycle contains exactly one of `readers`. The other transactions have no cycle by themselves.
@@ -200,36 +185,23 @@ class Graph:
         Complexity: O(edges × n / 64) bit operations, in batches of bounded memory.
         """
         others = [node for node in within if node not in readers]
-        inside = dict.fromkeys(others)
-        order = self._sorted(kinds, others, inside)
-        asked = [node for node in within if node in readers]
-        for first in range(0, len(asked), _PORTION):
-            bit = {node: 1 << place for place, node in enumerate(asked[first : first + _PORTION])}
-            reach: dict[int, int] = {}
+        return self._closes([node for node in within if node in readers], kinds, kinds, others)
+
+    def _closes(self, starts: Sequence[int], first: int, rest: int, through: Sequence[int]) -> bool:
+        """Return whether an edge of the `first` kinds, and then some of the `rest`, lead from a start back to it."""
+        order = self._free(rest, through)
+        assert len(order) == len(through), "base edges have no cycle"
+        for offset in range(0, len(starts), _PORTION):
+            bit = {node: 1 << place for place, node in enumerate(starts[offset : offset + _PORTION])}
+            # Node → bits of the starts that it reaches.
+            reach = dict(bit)
             for node in reversed(order):
-                bits = 0
-                for target, why in self.edges[node].items():
-                    if why & kinds:
-                        bits |= bit.get(target, 0) | reach.get(target, 0)
+                bits = bit.get(node, 0)
+                for target, kinds in self.edges[node].items():
+                    if kinds & rest and target in reach:
+                        bits |= reach[target]
                 reach[node] = bits
             for node, own in bit.items():
-                if any(why & kinds and reach.get(target, 0) & own for target, why in self.edges[node].items()):
+                if any(kinds & first and reach.get(target, 0) & own for target, kinds in self.edges[node].items()):
                     return True
         return False
-
-    def _sorted(self, kinds: int, within: Sequence[int], inside: dict[int, None]) -> list[int]:
-        """Return transactions in topological order. The edges must have no cycle."""
-        incoming = dict.fromkeys(within, 0)
-        for node in within:
-            for target, bits in self.edges[node].items():
-                if bits & kinds and target in inside:
-                    incoming[target] += 1
-        order = [node for node, count in incoming.items() if not count]
-        for node in order:
-            for target, bits in self.edges[node].items():
-                if bits & kinds and target in inside:
-                    incoming[target] -= 1
-                    if not incoming[target]:
-                        order.append(target)
-        assert len(order) == len(within), "base edges have no cycle"
-        return order
