@@ -287,7 +287,7 @@ def test_a_declaration_that_cannot_be_kept_stops_the_start(make_cluster: Any) ->
         extra='[keyspaces.a]\nconsistency = "linearizable"\nreplication = { by = "leaderless", read = 1, write = 1 }\n',
     )
     cluster.nodes[1].start()
-    assert cluster.nodes[1].process.wait(20) == 1
+    assert cluster.nodes[1].process.wait(20) == 2
     assert "keyspaces.a.consistency: linearizable on leaderless" in cluster.nodes[1].text()
     with pytest.raises(OperationError):
         asyncio.run(_ping(cluster))

@@ -5,9 +5,9 @@ import contextlib
 import functools
 import inspect
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Annotated, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeVar
 
 import typer
 
@@ -15,6 +15,11 @@ from quorate.cli.output import echo
 from quorate.kernel import BYTE_ORDER_MARK, decode_text
 from quorate.kernel.errors import Denied, QuorateError, UsageError
 
+if TYPE_CHECKING:
+    from quorate.api import SyncDatabase
+    from quorate.services import Client
+
+T = TypeVar("T")
 Command = Callable[..., None]
 
 ADMIN_TIMEOUT_S: Final = 90.0
@@ -58,20 +63,34 @@ class Access(NamedTuple):
     at: str
     login: dict[str, Any]
 
-    def ask(self, *args: bytes, timeout: float = ADMIN_TIMEOUT_S) -> Any:
-        """Send one command; the client finds the leader if only the leader can answer."""
+    def connect(self, **options: Any) -> "contextlib.AbstractAsyncContextManager[Client]":
+        """Return the block of a client."""
         from quorate.api import connect
 
+        return connect(f"quorate://{self.at}", **options, **self.login)
+
+    def connect_sync(self) -> "SyncDatabase":
+        """Return a synchronous client."""
+        from quorate.api import connect_sync
+
+        return connect_sync(f"quorate://{self.at}", **self.login)
+
+    def run(self, work: "Callable[[Client], Awaitable[T]]", **options: Any) -> T:
+        """Connect, and return the result of some work with the client."""
+
+        async def go() -> T:
+            async with self.connect(**options) as db:
+                return await work(db)
+
+        return asyncio.run(go())
+
+    def ask(self, *args: bytes, timeout: float = ADMIN_TIMEOUT_S) -> Any:
+        """Send one command; the client finds the leader if only the leader can answer."""
         if timeout > KNOCK_TIMEOUT_S:
             status = json.loads(self.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
             if why := status.get("why_no_leader"):
                 echo(f"node {status['node']} knows no leader: {why}; this may wait for up to {timeout:g} s", err=True)
-
-        async def go() -> Any:
-            async with connect(f"quorate://{self.at}", timeout=timeout, **self.login) as database:
-                return await database.executor.admin(list(args))
-
-        return asyncio.run(go())
+        return self.run(lambda db: db.executor.admin(list(args)), timeout=timeout)
 
 
 def for_clients(command: Command) -> Command:

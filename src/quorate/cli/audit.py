@@ -1,12 +1,10 @@
 """The audit log, and the keys of protocols that tolerate Byzantine nodes."""
 
-import asyncio
 import json
 import os
-from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -19,7 +17,6 @@ if TYPE_CHECKING:
     from quorate.common.audit import AuditRecord
     from quorate.services import Client
 
-T = TypeVar("T")
 
 app = typer.Typer(help="An audit log that several organisations share.", no_args_is_help=True)
 keys = typer.Typer(help="Make keys for protocols that tolerate Byzantine nodes.", no_args_is_help=True)
@@ -59,16 +56,6 @@ def _write_secret(path: Path, text: str) -> None:
         file.write(text)
 
 
-def _run(access: Access, work: "Callable[[Client], Awaitable[T]]") -> T:
-    from quorate.api import connect
-
-    async def go() -> T:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await work(db)
-
-    return asyncio.run(go())
-
-
 def _print(record: "AuditRecord") -> None:
     """Print JSON, which escapes control characters: another member has written the data."""
     data = record.data.decode(errors="surrogateescape")
@@ -79,7 +66,7 @@ def _print(record: "AuditRecord") -> None:
 @for_clients
 def append(access: Access, text: Annotated[str, typer.Argument(help="The record.")]) -> None:
     """Append a record and print its number."""
-    echo(_run(access, lambda db: db.audit().append(os.fsencode(text))))
+    echo(access.run(lambda db: db.audit().append(os.fsencode(text))))
 
 
 @app.command()
@@ -91,14 +78,14 @@ def read(access: Access, first: Annotated[int, typer.Argument(help="The first re
         async for record in db.audit().records(first):
             _print(record)
 
-    _run(access, work)
+    access.run(work)
 
 
 @app.command()
 @for_clients
 def prove(access: Access, number: Annotated[int, typer.Argument(help="The record.", min=1)]) -> None:
     """Print the proof that the log contains a record."""
-    echo(_run(access, lambda db: db.audit().prove(number)).to_json())
+    echo(access.run(lambda db: db.audit().prove(number)).to_json())
 
 
 @app.command()

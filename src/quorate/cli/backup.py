@@ -283,14 +283,10 @@ def _archive(
     work: Callable[["backups.Archiver"], Awaitable[object]],
 ) -> None:
     from quorate import backups
-    from quorate.api import connect
     from quorate.services import to_seconds
 
-    async def go(keep_s: float | None) -> None:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            await work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s))
-
-    asyncio.run(go(None if keep is None else to_seconds(keep, "--keep")))
+    keep_s = None if keep is None else to_seconds(keep, "--keep")
+    access.run(lambda db: work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s)))
 
 
 def _schedule(every: str) -> Callable[[float], float]:
@@ -314,18 +310,14 @@ def export(
     backup_key: BackupKey = "",
 ) -> None:
     """Save one keyspace in ranges to a file, completely or since another file."""
-    from quorate.api import connect
     from quorate.backups.range_backup import save_backup
     from quorate.runtime.encryption import decrypted, encrypting
-
-    async def go(time: int | None) -> int:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await save_backup(db.ranges(keyspace), plain, as_of=time, after=earlier)
 
     check_paths(file)
     with encrypting(file, export_keys(backup_key, encrypts=encrypt)) as plain, ExitStack() as stack:
         earlier = after and stack.enter_context(decrypted(after, backup_key))
-        saved_at = asyncio.run(go(parse_time(as_of)))
+        at = parse_time(as_of)
+        saved_at = access.run(lambda db: save_backup(db.ranges(keyspace), plain, as_of=at, after=earlier))
     _report(f"saved {keyspace}", saved_at)
 
 
@@ -339,17 +331,13 @@ def import_(
     backup_key: BackupKey = "",
 ) -> None:
     """Write exported files to an empty keyspace of a running cluster."""
-    from quorate.api import connect
     from quorate.backups.range_backup import restore_backup
     from quorate.runtime.encryption import decrypted
 
-    async def go(time: int | None) -> int:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await restore_backup(db.ranges(keyspace), files, until=time)
-
     with ExitStack() as stack:
         files = [stack.enter_context(decrypted(file, backup_key)) for file in files]
-        _report(f"restored {keyspace}", asyncio.run(go(parse_time(until))))
+        at = parse_time(until)
+        _report(f"restored {keyspace}", access.run(lambda db: restore_backup(db.ranges(keyspace), files, until=at)))
 
 
 def _report(what: str, time: int) -> None:

@@ -105,7 +105,7 @@ def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Pas
         async with node as url:
             return await asyncio.to_thread(copy_from, url)
 
-    with connect_sync(f"quorate://{access.at}", **access.login) as db:
+    with access.connect_sync() as db:
         copy_from(None)
         return copy_from("") if past is None else asyncio.run(copy_past(past(keyspace or 0, start)))
 
@@ -117,7 +117,7 @@ async def _copy_keys(
     from quorate.api import connect
 
     old, new = (transfer.Selection.of(kind, name, place) for name in names)
-    async with connect(f"quorate://{access.at}", **access.login) as db:
+    async with access.connect() as db:
         if kind != "prefix":
             (db.queue if kind == "queue" else db.objects)(names[1])  # checks the name
         await db.executor.admin([b"STATUS"])
@@ -126,7 +126,7 @@ async def _copy_keys(
     async with (
         past(place, old.prefixes[0] if kind == "prefix" else b"quorate:") as url,
         connect(url, timeout=_TIMEOUT_S) as earlier,
-        connect(f"quorate://{access.at}", timeout=_TIMEOUT_S, **access.login) as db,
+        access.connect(timeout=_TIMEOUT_S) as db,
     ):
         source, target = (cast("RemoteExecutor", one.executor) for one in (earlier, db))
         with closing(transfer.new_report(echo, partial(echo, err=True))) as report:

@@ -1,6 +1,5 @@
 """Commands for data on disk: examine a directory, back up, restore, make certificates."""
 
-import asyncio
 from pathlib import Path
 from typing import Annotated
 
@@ -23,13 +22,8 @@ def doctor(
     ] = None,
 ) -> None:
     """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
-    from quorate.api import connect
     from quorate.process.maintenance import examine
     from quorate.runtime import describe_encryption
-
-    async def page_problems(name: str) -> list[str]:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await db.ranges(name).check_pages()
 
     if directory is not None and keyspace is None:
         if directory.is_dir():  # first, so that it is also shown for a running node
@@ -37,7 +31,7 @@ def doctor(
         raise typer.Exit(0 if examine(directory, Console()) else 1)
     if directory is not None or keyspace is None:
         raise typer.BadParameter("give either a data directory or --keyspace")
-    problems = asyncio.run(page_problems(keyspace))
+    problems = access.run(lambda db: db.ranges(keyspace).check_pages())
     echo("\n".join([*problems, "not sound" if problems else "sound"]))
     raise typer.Exit(1 if problems else 0)
 

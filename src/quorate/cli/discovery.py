@@ -49,11 +49,10 @@ _TLS = Annotated[
 @for_clients
 def services(access: Access, name: Annotated[str | None, typer.Argument(help="Only this service.")] = None) -> None:
     """Show the registered instances of services."""
-    from quorate.api import connect
     from quorate.services import Catalog
 
     async def load() -> Catalog:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
+        async with access.connect() as db:
             catalog = Catalog(db.executor, name)
             await catalog.load()
             return catalog
@@ -192,10 +191,8 @@ def sidecar(
 
 async def _run_registered(access: Access, name: str, child: Program | None, **options: Any) -> int:
     """Return the exit status of the program. After a signal, drain first and then stop the program."""
-    from quorate.api import connect
-
     stop = _set_by(signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    async with connect(f"quorate://{access.at}", **access.login) as db:
+    async with access.connect() as db:
         async with db.serve(name, sigterm=False, **options):
             if child is None:
                 await stop.wait()

@@ -11,7 +11,6 @@ from urllib.parse import unquote
 
 import h11
 
-from quorate.api import connect
 from quorate.cli.access import Access
 from quorate.cli.file_cache import CachedBucket, DiskCache, Replaced
 from quorate.kernel.errors import QuorateError, UsageError
@@ -27,7 +26,7 @@ async def serving_files(
     """Serve buckets by the prefix of the path during a block, with a cache in a directory."""
     with _locked(directory):
         cache = DiskCache(directory, limit_bytes)
-        async with connect(f"quorate://{access.at}", **access.login) as db:
+        async with access.connect() as db:
             server = FileServer({prefix: CachedBucket(db.objects(name), cache) for prefix, name in routes.items()})
             with contextlib.closing(await asyncio.start_unix_server(server.converse, socket, backlog=4_096)):
                 yield

@@ -1,6 +1,5 @@
 """Commands for keyspaces: check the declared ones, and repair the copies of a leaderless one."""
 
-import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -133,17 +132,10 @@ def _row(report: dict[bytes, Any]) -> list[str]:
 @for_clients
 def ranges(access: Access, keyspace: Annotated[str, typer.Argument(help="The name of a keyspace in ranges.")]) -> None:
     """Show the ranges of a keyspace: their nodes, size and load, hot keys and moves in progress."""
-    from quorate.api import connect
-
     table = Table("first key", "nodes", "leader", "bytes", "requests/s", "", box=None, pad_edge=False)
-
-    async def fill() -> None:
-        async with connect(f"quorate://{access.at}", **access.login) as database:
-            for one in await database.ranges(keyspace).ranges():
-                notes = [f"moving to node {node}" for node in one.moving_to]
-                notes += [f"cannot split at the hot key {repr(one.hot_key)[1:]}"] * (one.hot_key is not None)
-                place = (repr(one.start)[1:], " ".join(map(str, one.nodes)), str(one.leader or "?"))
-                table.add_row(*place, f"{one.size_bytes:,}", f"{one.requests_per_s:,}", "; ".join(notes))
-
-    asyncio.run(fill())
+    for one in access.run(lambda db: db.ranges(keyspace).ranges()):
+        notes = [f"moving to node {node}" for node in one.moving_to]
+        notes += [f"cannot split at the hot key {repr(one.hot_key)[1:]}"] * (one.hot_key is not None)
+        place = (repr(one.start)[1:], " ".join(map(str, one.nodes)), str(one.leader or "?"))
+        table.add_row(*place, f"{one.size_bytes:,}", f"{one.requests_per_s:,}", "; ".join(notes))
     Console().print(table)

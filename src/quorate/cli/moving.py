@@ -60,7 +60,6 @@ def keys(
     force: Annotated[bool, typer.Option("--force", help="Ignore past uses of commands that ranges refuse.")] = False,
 ) -> None:
     """Move a prefix or SQL database into ranges while clients use it (exit status 1: some keys cannot move)."""
-    from quorate.api import connect
     from quorate.client import move_keys
 
     last_state, last_s = "", 0.0
@@ -71,12 +70,8 @@ def keys(
             last_state, last_s = status.state, time.monotonic()
             echo(str(status))
 
-    async def go() -> "MoveStatus":
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await move_keys(db, keyspace, cancel=cancel, force=force, report=report)
-
     access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
-    status = asyncio.run(go())
+    status = access.run(lambda db: move_keys(db, keyspace, cancel=cancel, force=force, report=report))
     for key, reason in status.problems:
         echo(f"cannot move {repr(key)[1:]}: {reason}", err=True)
     if status.state == "done":

@@ -1,6 +1,5 @@
 """The command that shows queues and handles their dead letters."""
 
-import asyncio
 import json
 from typing import TYPE_CHECKING, Annotated
 
@@ -24,17 +23,10 @@ def queues(
     discard: Annotated[list[int] | None, typer.Option(help="First remove this dead letter; may be repeated.")] = None,
 ) -> None:
     """Show the numbers of jobs in all queues, or the dead letters of one queue."""
-    from quorate.api import connect
-
     if (retry or discard) and not name:
         raise UsageError("--retry and --discard need the name of a queue")
-
-    async def go() -> None:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            with listing("queue", name):
-                await (_show_failed(db, name, retry or [], discard or []) if name else _show_counts(db))
-
-    asyncio.run(go())
+    with listing("queue", name):
+        access.run(lambda db: _show_failed(db, name, retry or [], discard or []) if name else _show_counts(db))
 
 
 async def _show_counts(db: "Client") -> None:

@@ -1,6 +1,5 @@
 """The commands for canary and blue-green releases of registered services."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
@@ -87,10 +86,4 @@ def clear(access: Access, service: Service) -> None:
 
 
 def _call(access: Access, service: str, action: "Callable[[Release], Awaitable[T]]") -> T:
-    from quorate.api import connect
-
-    async def go() -> T:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            return await action(db.release(service))
-
-    return asyncio.run(go())
+    return access.run(lambda db: action(db.release(service)))

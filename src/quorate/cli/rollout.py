@@ -5,7 +5,7 @@ import shlex
 import subprocess
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated, TypeVar, cast
 
 import typer
 
@@ -79,15 +79,9 @@ def finalize(access: Access) -> None:
 
 
 def _run(access: Access, timeout_s: float, work: "Callable[[Rollout], Awaitable[T]]") -> T:
-    from quorate.api import connect
     from quorate.client import RemoteExecutor, Rollout
 
-    async def go() -> T:
-        async with connect(f"quorate://{access.at}", **access.login) as db:
-            assert isinstance(db.executor, RemoteExecutor), "`connect` uses the network"
-            return await work(Rollout(db.executor, echo, seconds(timeout_s)))
-
-    return asyncio.run(go())
+    return access.run(lambda db: work(Rollout(cast("RemoteExecutor", db.executor), echo, seconds(timeout_s))))
 
 
 async def _execute(words: list[str], timeout_s: float, node: int, address: "Address") -> None:

@@ -75,7 +75,6 @@ def sql(
     backup_key: BackupKey = "",
 ) -> None:
     """Run SQL and print CSV, or import, export or mirror a database. A script stops at its first error."""
-    from quorate.api import connect_sync
     from quorate.cli.sql_activity import show_or_end
     from quorate.cli.sql_copies import copy_postgresql, is_postgresql, keep_mirror
     from quorate.cli.sql_databases import copy_csv, copy_file, is_in_ranges, opener, upgrade_database
@@ -99,7 +98,7 @@ def sql(
         asyncio.run(show_or_end(access, keyspace, place, ended, is_json=notation == "jsonl"))
         return
     with ExitStack() as stack:
-        db = None if "://" in keyspace else stack.enter_context(connect_sync(f"quorate://{access.at}", **access.login))
+        db = None if "://" in keyspace else stack.enter_context(access.connect_sync())
         if db is not None and place is None and is_in_ranges(db, keyspace):
             if copies or upgrade or dialect:
                 raise UsageError(f"{keyspace} is a keyspace in ranges; name its database: NAME --keyspace {keyspace}")

@@ -40,12 +40,6 @@ def _span(started_at: float | None, ended_at: float | None) -> str:
     return f"{ended_at - started_at:.3f}" if started_at and ended_at else ""
 
 
-def _connect(access: Access) -> "SyncDatabase":
-    from quorate.api import connect_sync
-
-    return connect_sync(f"quorate://{access.at}", **access.login)
-
-
 def _waits(db: "SyncDatabase", workflow: str, run_id: str) -> str:
     """Return the open operations of a run with their last errors, and the workers that it lacks."""
     run, waits = db.workflow_run(workflow, run_id), []
@@ -71,7 +65,7 @@ def list_runs(
 ) -> None:
     """Print workflow, id, status, error and start of each run, newest first and separated by tabs."""
     chosen: dict[str, Any] = {"status": status, "since": _to_moment(since), "until": _to_moment(until)}
-    with _connect(access) as db, listing("workflow", workflow):
+    with access.connect_sync() as db, listing("workflow", workflow):
         page = None
         if limit is not None or after is not None:
             page = db.workflow_page(workflow, **chosen, limit=100 if limit is None else limit, after=after)
@@ -91,7 +85,7 @@ def counts(
     reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs written by 08a2ed9.")] = False,
 ) -> None:
     """Print workflow, status and number of runs, separated by tabs."""
-    with _connect(access) as db, listing("workflow", workflow):
+    with access.connect_sync() as db, listing("workflow", workflow):
         for name, by_status in db.workflow_counts(workflow, reindex=reindex).items():
             for status, count in by_status.items():
                 echo(f"{name}\t{status}\t{count}")
@@ -106,7 +100,7 @@ def show(
     times: Annotated[bool, typer.Option("--times", help="Print the time line, with every attempt.")] = False,
 ) -> None:
     """Print the status and the steps of a run."""
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         run = db.workflow_run(workflow, run_id)
         info, steps = run.info(), run.steps()
         signals = Counter(one.name for one in run.history() if one.type == "signalled" and one.kind != "update")
@@ -133,7 +127,7 @@ def show(
 @for_clients
 def export(workflow: Name, access: Access, status: Status = None) -> None:
     """Print the history of each run as one line of JSON, to replay it against new code."""
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         for info in db.workflow_runs(workflow, status=cast("Any", status)):
             echo(db.workflow_run(workflow, info.address.id).export())
 
@@ -152,7 +146,7 @@ def signal(
         parsed = json.loads(value)
     except ValueError:
         raise UsageError(f"""the value must be JSON, such as 7 or '"text"', got {value!r}""") from None
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         db.workflow_run(workflow, run_id).signal(name, parsed)
 
 
@@ -167,7 +161,7 @@ def resume(
     ] = False,
 ) -> None:
     """Continue a paused run."""
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         db.workflow_run(workflow, run_id).resume(skip=skip)
 
 
@@ -181,7 +175,7 @@ def restart(
     signals: Annotated[bool, typer.Option(help="--no-signals drops the signals that arrived after the step.")] = True,
 ) -> None:
     """Run an ended or paused run again, from a step on."""
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         path = db.workflow_run(workflow, run_id).restart(step, keep_signals=signals)
     echo(f"restarted from step {path}" if path else "restarted after its last step")
 
@@ -195,5 +189,5 @@ def cancel(
     undo: Annotated[bool, typer.Option(help="--no-undo ends a paused run without running any code.")] = True,
 ) -> None:
     """Stop a run and undo its steps."""
-    with _connect(access) as db:
+    with access.connect_sync() as db:
         db.workflow_run(workflow, run_id).cancel(undo=undo)
