@@ -32,6 +32,7 @@ MOVED: Final = {
     "services.registry.sigterm": "services.sigterm",
     "services.workflows.isolation": "services.isolation",
     **_each("sql", "sql.tables", "commits connection engine joined_tables migration plans schema work"),
+    "sql.databases.btrees": "sqlcore.btrees",
     "sql.errors": "common.sql_errors",
     **_each("store", "common", "bodies caller limits reply slots subscriptions"),
     "store.commands.numbers": "common.numbers",

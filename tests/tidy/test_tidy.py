@@ -28,6 +28,7 @@ IMPORTED_BY_MODULE = (
         "services.methods",
         "services.sql_activity",
         "sql.files",
+        "sqlcore.btrees",
     ),
 )
 """The manual teaches none of their names, or the module itself. A front door would only load more."""

@@ -14,10 +14,8 @@ from xxhash import xxh3_128_digest
 
 from quorate.backups.scratch import DiskMap
 from quorate.sqlcore import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head, block_count, find_block, find_tag
+from quorate.sqlcore.btrees import INNER, TABLE_INNER, TABLE_LEAF, local_bytes, varint
 
-_INDEX_INNER: Final = 2
-_TABLE_INNER: Final = 5
-_TABLE_LEAF: Final = 13
 _FIXED_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 _ENCODINGS: Final = {2: "utf-16-le", 3: "utf-16-be"}
 _MEMORY_PAGE_COUNT_MAX: Final = 1_000
@@ -69,20 +67,18 @@ class StoredFile:
         """Return the children and the rows of a page of a tree."""
         page, start = self._page(number), HEADER_BYTES * (number == 1)
         kind, count = struct.unpack_from(">BxxH", page, start)
-        is_inner = kind in (_INDEX_INNER, _TABLE_INNER)
+        is_inner = kind in INNER
         places = struct.unpack_from(f">{count}H", page, start + 8 + 4 * is_inner)
         children = [int.from_bytes(page[at : at + 4]) for at in (*places, start + 8) if is_inner]
-        return children, (self._cell(page, at + 4 * is_inner, kind) for at in places if kind != _TABLE_INNER)
+        return children, (self._cell(page, at + 4 * is_inner, kind) for at in places if kind != TABLE_INNER)
 
     def _cell(self, page: bytes, at: int, kind: int) -> _Cell:
-        size, at = _varint(page, at)
-        rowid, at = _varint(page, at) if kind == _TABLE_LEAF else (None, at)
+        size, at = varint(page, at)
+        rowid, at = varint(page, at) if kind == TABLE_LEAF else (None, at)
         usable = self.page_bytes - self.head.header[20]
-        most = usable - 35 if kind == _TABLE_LEAF else (usable - 12) * 64 // 255 - 23
-        if size <= most:
-            return _Cell(rowid, page[at : at + size], [])
-        least = (usable - 12) * 32 // 255 - 23
-        end = at + (local if (local := least + (size - least) % (usable - 4)) <= most else least)
+        end = at + local_bytes(size, usable, kind)
+        if end == at + size:
+            return _Cell(rowid, page[at:end], [])
         record, link, chain = bytearray(page[at:end]), page[end : end + 4], []
         while len(record) < min(size, self.head.size_bytes):
             chain.append(int.from_bytes(link[:4]))
@@ -150,7 +146,7 @@ class TableHistory:
         for number in sorted(pages):
             for rowid, record, overflow_pages in file.node(number)[1]:
                 self._owners.update(dict.fromkeys(overflow_pages, number))
-                key = repr(_fields(record)[:key_count]).encode() if rowid is None else rowid.to_bytes(8)
+                key = repr(_fields(record)[:key_count]).encode() if rowid is None else rowid.to_bytes(8, signed=True)
                 yield key, xxh3_128_digest(record)
 
 
@@ -163,22 +159,12 @@ def _walk(root: int, children: Callable[[int], list[int]]) -> dict[int, list[int
     return tree
 
 
-def _varint(data: bytes, start: int) -> tuple[int, int]:
-    """Return an unsigned number, and where it ends."""
-    value = 0
-    for at in range(start, start + 8):
-        value = value << 7 | data[at] & 127
-        if data[at] < 128:
-            return value, at + 1
-    return value << 8 | data[start + 8], start + 9
-
-
 def _fields(record: bytes) -> list[tuple[int, bytes]]:
     """Return the serial type and the bytes of each value."""
-    header_bytes, at = _varint(record, 0)
+    header_bytes, at = varint(record, 0)
     start, fields = header_bytes, []
     while at < header_bytes:
-        kind, at = _varint(record, at)
+        kind, at = varint(record, at)
         end = start + (_FIXED_BYTES[kind] if kind < 12 else (kind - 12) // 2)
         fields.append((kind, record[start:end]))
         start = end

@@ -73,8 +73,3 @@ def _closing_after(part: str, closing: str) -> str:
             return ""
         closing, place = _CLOSING.get(opening[0], opening[0]), opening.end()
     return closing
-
-
-def quoted(name: str) -> str:
-    """Return a name as an SQL identifier."""
-    return '"' + name.replace('"', '""') + '"'

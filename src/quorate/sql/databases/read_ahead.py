@@ -18,9 +18,8 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel.errors import HistoryCollected
-from quorate.sql.databases import btrees
 from quorate.sql.databases.pages import Pages
-from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, Head, block_count, page_bytes_of
+from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, Head, block_count, btrees, page_bytes_of
 
 _FETCHED_COUNT_MAX: Final = 480
 # Most transactions miss fewer blocks than this, and spend no time on guesses.

@@ -19,7 +19,8 @@ from quorate.sql.tables.engine import Engine, Result
 from quorate.sql.tables.joined_tables import joined_tables
 from quorate.sql.tables.schema import Row
 from quorate.sql.tables.work import Work
-from quorate.sql.text import quoted, words_of
+from quorate.sql.text import words_of
+from quorate.sqlcore import quoted
 
 T = TypeVar("T")
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]

@@ -25,7 +25,7 @@ from quorate.common.range_messages import KEY_BYTES_MAX, Span
 from quorate.common.range_values import encode_ordered
 from quorate.common.sql_errors import IntegrityError, InternalError, unsupported
 from quorate.sql.tables.work import Work
-from quorate.sql.text import quoted
+from quorate.sqlcore import quoted
 
 Row: TypeAlias = tuple[Any, ...]
 
