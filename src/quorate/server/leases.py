@@ -14,6 +14,8 @@ Key = tuple[Literal["tenure"], bytes, bytes] | tuple[Literal["etcd"], int]
 """A key of `KeyValueStore.renewals`."""
 
 _RETRY_DELAY: Final = seconds(1)
+# A node that has not looked for longer has not read renewals either, so the rest of that time does not count.
+_GAP_MAX: Final = seconds(1)
 
 
 def _ending(key: Key, index: int, *, is_unheard: bool) -> Command:
@@ -40,6 +42,7 @@ class Leases:
         # Key → end of its lease and index of the renewal; and the same in the order of the ends, with outdated ones.
         self._ends: dict[Key, tuple[Instant, int]] = {}
         self._queue: list[tuple[Instant, int, Key]] = []
+        self._looked_ns = self._stalled_ns = 0
 
     def look(self, is_relied_on: Callable[[bytes], bool] = lambda _holder: False, excused_ns: int = 0) -> None:
         """Note renewals, and propose the end of overdue leases. Complexity: O(renewals + ends), amortized.
@@ -59,7 +62,9 @@ class Leases:
                 from quorate.store import etcd
 
                 renewals |= etcd.all_leases(self._state.spaces[SYSTEM_DB])
-        now = self._clock.now() - excused_ns
+        before_ns, self._looked_ns = self._looked_ns, self._clock.now() - excused_ns
+        self._stalled_ns += max(0, self._looked_ns - before_ns - _GAP_MAX)
+        now = self._looked_ns - self._stalled_ns
         for key, (lease_ms, index) in renewals.items():
             if lease_ms:
                 self._plan(key, Instant(now + milliseconds(lease_ms)), index)

@@ -10,11 +10,12 @@ import math
 from collections import Counter
 from typing import Final, NamedTuple
 
-from quorate.client import Held, Lock, Transaction, fork_count, set_enclosing_blocks
+from quorate.client import Database, Held, Lock, Transaction, fork_count, set_enclosing_blocks
+from quorate.env import restarted
 from quorate.kernel import SECOND
-from quorate.kernel.errors import Conflict, LockCycle
+from quorate.kernel.errors import Conflict, LockCycle, QuorateError
 from quorate.sql.concurrent.limits import StatementClock
-from quorate.sql.databases.errors import deadlock, lock_timeout
+from quorate.sql.databases.errors import deadlock, lock_timeout, to_sqlite
 from quorate.sql.databases.sessions import Session
 
 LEASE_S: Final = 10.0
@@ -30,12 +31,50 @@ class AdvisoryKey(NamedTuple):
     is_shared: bool
 
 
+class _FencedLock(Lock):
+    """A lock that is lost only when the store says so.
+
+    An ordinary one gives up when no renewal has been answered for a lease. But the store has usually kept it then,
+    because a leader does not count the time of an election or of its own stall. Waiting for the answer is safe, since
+    commits require the lock.
+    """
+
+    def __init__(self, db: Database, name: bytes, slot_count: int, *, waits: bool) -> None:
+        super().__init__(
+            db.executor,
+            name,
+            LEASE_S,
+            slot_count,
+            wait=waits,
+            releases=db.releases,
+            keeper=db.keeper,
+            combiner=db._combiner,
+        )
+        self._db = db
+
+    async def confirm(self, held: Held) -> None:
+        """Renew it once. Raise QuorateError."""
+        self._on_renewed(held, *await self._take())
+        if held.has_ended:  # the renewal has asked for it again
+            self._release_later()
+        elif self._keeper is not None:  # its thread ends while no lease is certain
+            self._keeper.add(self._holder, self)
+
+    @restarted
+    async def _renew(self, held: Held) -> None:
+        while not held.has_ended and not self._db.is_closed:
+            with contextlib.suppress(QuorateError, TimeoutError):
+                async with asyncio.timeout(self.lease / 3):
+                    await self.confirm(held)
+            await asyncio.sleep(self._renewal_delay(held))
+
+
 class AdvisoryLocks:
     """See the module."""
 
     def __init__(self, session: Session) -> None:
         self._session, self._fork_count = session, fork_count()
-        self._held: dict[AdvisoryKey, tuple[Lock, Held]] = {}
+        self._held: dict[AdvisoryKey, tuple[_FencedLock, Held]] = {}
         # How often the connection has taken a key, and the keys of the open transaction.
         self._counts: Counter[AdvisoryKey] = Counter()
         self._of_transaction: set[AdvisoryKey] = set()
@@ -49,10 +88,17 @@ class AdvisoryLocks:
         """Assert that exactly the wanted keys are held."""
         assert self._held.keys() == {*+self._counts, *self._of_transaction}, "each held key has an owner"
 
-    @property
     def has_lost_any(self) -> bool:
-        """Whether another connection may have got one of them."""
-        return bool(self) and not all(held.remaining for _, held in self._held.values())
+        """Return whether another connection may have got one of them. If a lease is overdue, ask the store."""
+        for lock, held in list(self._held.values()) if self else ():
+            if not held.remaining and not held.has_ended:
+                try:
+                    self._session.runner.run(lock.confirm(held))
+                except QuorateError as cause:
+                    raise to_sqlite(cause) from cause
+            if held.has_ended:
+                return True
+        return False
 
     async def require_in(self, commit: Transaction) -> None:
         """Make a commit fail if one was lost."""
@@ -85,17 +131,13 @@ class AdvisoryLocks:
         finally:
             task.cancel()
 
-    def _new_lock(self, key: AdvisoryKey, *, waits: bool = True) -> Lock:
+    def _new_lock(self, key: AdvisoryKey, *, waits: bool = True) -> _FencedLock:
         pages = self._session.store.pages
         name = pages.layout.prefix + f"advisory:{pages.keys.name}:{_text(key)}{':shared' * key.is_shared}".encode()
-        return (
-            pages.db.semaphore(name, _SHARER_COUNT_MAX, lease=LEASE_S)
-            if key.is_shared
-            else pages.db.lock(name, lease=LEASE_S, wait=waits)
-        )
+        return _FencedLock(pages.db, name, _SHARER_COUNT_MAX if key.is_shared else 1, waits=waits or key.is_shared)
 
     async def _has_other_holder(self, key: AdvisoryKey) -> bool:
-        own = self._held[key][0].holder if key in self._held else None
+        own = self._held[key][0]._holder if key in self._held else None
         holders = await self._session.store.pages.db.executor.read(
             [b"QUORATE.HOLDERS", self._new_lock(key)._name], "linearizable"
         )

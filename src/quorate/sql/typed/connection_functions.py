@@ -112,7 +112,7 @@ class ConnectionFunctions:
         """See `Companion`."""
         self._statement_ns, self._results, self._unused = self._wall_ns(), {}, {}
         self._transaction_ns = self._transaction_ns or self._statement_ns
-        if self.locks.has_lost_any:
+        if self.locks.has_lost_any():
             driver.abandon(why := "the connection has lost its advisory locks, because it could not renew them in time")
             self.locks.abandon()
             raise ended(why)
