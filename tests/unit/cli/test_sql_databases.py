@@ -200,7 +200,7 @@ def test_an_edit_of_an_exported_typed_database_is_not_lost_silently(shell, tmp_p
 def test_a_mirror_overwrites_only_a_mirror(shell, tmp_path):
     before = content(path := make_file(tmp_path / "own.db"))
     assert "there is no database" in str(shell("--mirror", path, "--replace").exception)
-    shell(TYPED + "; CREATE VIEW v AS SELECT a / 3 FROM t", "--dialect", "postgresql")
+    shell(TYPED + "; CREATE VIEW v AS SELECT sqrt(a) FROM t", "--dialect", "postgresql")
     assert "exists; give --replace" in str(shell("--mirror", path).exception)
     assert content(path) == before
     assert "the view v is left out" in shell("--mirror", path, "--once", "--replace").stderr

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 from apsw.ext import query_info
 
+from quorate.sql.plain.views import plain_view
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import OF_SQLITE
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -95,15 +96,8 @@ def _indexes(table: TableDefinition, plain: PlainObject) -> Iterator[PlainObject
         yield PlainObject(name, "index", f"CREATE INDEX {quoted(name)} ON {quoted(table.name)} {text}")
 
 
-def _view(entry: SchemaEntry) -> PlainObject | None:
-    tokens = Tokens(entry.sql)
-    for place in range(len(tokens)):
-        is_collation = tokens[place - 1] == "collate"
-        if is_collation and tokens.name(place) == "pg_text":
-            tokens.texts[place] = " binary"
-        elif tokens.name(place).startswith("pg_") and (is_collation or tokens[place + 1] == "("):
-            return None
-    return PlainObject(entry.name, "view", tokens.text())
+def _view(entry: SchemaEntry, catalog: Catalog) -> PlainObject | None:
+    return PlainObject(entry.name, "view", text) if (text := plain_view(entry.sql, catalog)) else None
 
 
 def plain_objects(source: apsw.Connection) -> tuple[list[PlainObject], list[str]]:
@@ -118,7 +112,9 @@ def plain_objects(source: apsw.Connection) -> tuple[list[PlainObject], list[str]
         else:
             objects.append(PlainObject(entry.name, "virtual", entry.sql))
     views = {
-        entry.name: _view(entry) for name in catalog.names() if (entry := catalog.by_name[folded(name)]).kind == "view"
+        entry.name: _view(entry, catalog)
+        for name in catalog.names()
+        if (entry := catalog.by_name[folded(name)]).kind == "view"
     }
     with contextlib.closing(apsw.Connection(":memory:")) as trial:
         for one in filter(None, [*objects, *views.values()] if views else ()):
