@@ -9,6 +9,7 @@ import posixpath
 import secrets
 import time
 from datetime import datetime, timedelta
+from pathlib import PurePosixPath
 from typing import Any, Final, TypeAlias
 
 from django.conf import settings
@@ -84,13 +85,39 @@ class QuorateStorage(Storage):
         folder = self._folder(name)
         return folder == self._root or (_fits(folder) and bool(self.bucket.page(folder, limit=1).objects))
 
+    def _is_file(self, name: _Name) -> bool:
+        return _fits(found := self._object_name(name)) and self.bucket.info(found) is not None
+
+    def _check_parents(self, name: _Name) -> None:
+        if any(map(self._is_file, PurePosixPath(_plain(name)).parents[:-1])):
+            raise _error(errno.ENOTDIR, name)
+
+    def _check_place(self, name: _Name, code: int = errno.EISDIR) -> None:
+        """Raise an error if no file can have a name. Earlier releases allowed that, and their files stay usable."""
+        if not self._is_file(name):
+            self._check_parents(name)
+            if self._has_folder(name):
+                raise _error(code, name)
+
     def _open(self, name: _Name, mode: str = "rb") -> StoredFile:
-        if not _fits(found := self._object_name(name)) and "r" in mode:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
-        return StoredFile(self.bucket, found, os.fspath(name), mode)
+        found = self._object_name(name)
+        if "r" not in mode:
+            self._check_place(name, errno.EEXIST if "x" in mode else errno.EISDIR)
+        if "r" not in mode or _fits(found):
+            with contextlib.suppress(FileNotFoundError):
+                return StoredFile(self.bucket, found, os.fspath(name), mode)
+        self._check_place(name)
+        raise _error(errno.ENOENT, name)
 
     def _save(self, name: _Name, content: Any) -> str:
-        upload, name = self.bucket.upload(), _plain(os.fspath(name).replace("\\", "/"))
+        name = _plain(os.fspath(name).replace("\\", "/"))
+        try:
+            self._check_place(name) if self._allow_overwrite else self._check_parents(name)
+        except NotADirectoryError:
+            if self._is_file(parent := posixpath.dirname(name)):
+                raise _error(errno.EEXIST, parent) from None
+            raise
+        upload = self.bucket.upload()
         for piece in content.chunks(objects.CHUNK_BYTES):
             upload.write(piece.encode() if isinstance(piece, str) else piece)
         while True:
@@ -105,11 +132,12 @@ class QuorateStorage(Storage):
 
     def exists(self, name: _Name) -> bool:
         """Return whether a file or a directory has a name."""
-        found = self._object_name(name)
-        return (_fits(found) and self.bucket.info(found) is not None) or self._has_folder(name)
+        return self._is_file(name) or self._has_folder(name)
 
     def delete(self, name: _Name) -> None:
         """Delete a file, if it exists."""
+        if name:
+            self._check_place(name, errno.ENOTEMPTY)
         if _fits(found := self._object_name(name)) or not found:
             self.bucket.delete(found)
 
@@ -123,11 +151,15 @@ class QuorateStorage(Storage):
             ]
             files += [info.name[len(prefix) :] for info in page.objects]
             if (cursor := page.cursor) is None:
-                return folders, files
+                break
+        if not folders and not files:  # it may have had files, so it is not an error that it is missing
+            self._check_parents(prefix.removeprefix(self._root) + "any")
+        return folders, files
 
     def _info(self, name: _Name) -> objects.ObjectInfo:
         if not _fits(found := self._object_name(name)) or (info := self.bucket.info(found)) is None:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+            self._check_place(name)
+            raise _error(errno.ENOENT, name)
         return info
 
     def size(self, name: _Name) -> int:
@@ -173,6 +205,10 @@ def _plain(name: _Name) -> str:
     if f"{plain}/".startswith(("/", "../", objects.downloads.RESERVED_FOLDER)):
         raise SuspiciousFileOperation(f"the path {os.fspath(name)!r} is outside of the storage")
     return "" if plain == "." else plain
+
+
+def _error(code: int, name: _Name) -> OSError:
+    return OSError(code, os.strerror(code), os.fspath(name))
 
 
 def _fits(name: str) -> bool:

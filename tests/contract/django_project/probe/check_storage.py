@@ -66,6 +66,12 @@ class StorageTests(SimpleTestCase):
                 yield name, outcome(use, storage, Path(name), mode), outcome(use, storage, f"d/new{mode}", mode)
             for name in ("d/./r.txt", "e/../d/r.txt", Path("d/r.txt"), "../x", "/x", "d/" * 200 + "x", "none"):
                 yield name, outcome(storage.exists, name), outcome(storage.size, name), outcome(use, storage, name, "r")
+            for name in ("d", "d/", "d/r.txt/x", "d/r.txt/x/y"):
+                yield name, [outcome(use, storage, name, mode) for mode in "rwa"], outcome(storage.delete, name)
+            yield outcome(use, storage, "d", "x"), outcome(storage.delete, "d/none")
+            for name in ("d/r.txt", "d/r.txt/x"):
+                yield outcome(storage.listdir, name), outcome(storage.size, f"{name}/y")
+                yield outcome(storage.save, f"{name}/y", ContentFile(b""))
             yield storage.delete("./d//r.txt"), sorted(storage.listdir(Path("d"))[1]), storage.url(Path("d/a?b"))
 
         with tempfile.TemporaryDirectory() as directory:
