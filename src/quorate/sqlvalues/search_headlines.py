@@ -11,7 +11,7 @@ from quorate.sqlvalues.forms import form_of
 from quorate.sqlvalues.search_matches import is_satisfied
 from quorate.sqlvalues.search_queries import QueryItem, read_query
 from quorate.sqlvalues.search_tokens import SearchToken
-from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, analyzed
+from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, analyzed
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -182,5 +182,5 @@ def _ts_headline(configuration: str, document: str, query: str, settings: str = 
     return options.fragmentdelimiter.join("".join(texts) for texts in fragments if texts)
 
 
-declare("ts_headline(text, tsquery) -> text", f"pg_ts_headline('{DEFAULT_CONFIGURATION}', {{all}})")
-declare("ts_headline(text, tsquery, text) -> text", f"pg_ts_headline('{DEFAULT_CONFIGURATION}', {{all}})")
+declare("ts_headline(text, tsquery) -> text", f"pg_ts_headline({CURRENT_CONFIGURATION}, {{all}})")
+declare("ts_headline(text, tsquery, text) -> text", f"pg_ts_headline({CURRENT_CONFIGURATION}, {{all}})")

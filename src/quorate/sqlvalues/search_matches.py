@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from quorate.sqlvalues.array_text import shape_of, unpacked
 from quorate.sqlvalues.search_queries import QueryItem, read_query, reduced
 from quorate.sqlvalues.search_vectors import WEIGHTS, Lexemes, read_vector
-from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, POSITION_MAX
+from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, POSITION_MAX
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -95,7 +95,7 @@ def _ts_match(vector: str, query: str) -> bool:
     return is_satisfied(read_query(query), positions_of)
 
 
-_VECTOR, _QUERY = (f"pg_{name}('{DEFAULT_CONFIGURATION}', " for name in ("to_tsvector", "plainto_tsquery"))
+_VECTOR, _QUERY = (f"pg_{name}({CURRENT_CONFIGURATION}, " for name in ("to_tsvector", "plainto_tsquery"))
 declare("@@ ts_match_qv(tsquery, tsvector) -> bool", "pg_ts_match({1}, {0})")
 declare("@@ ts_match_tq(text, tsquery) -> bool", f"pg_ts_match({_VECTOR}{{0}}), {{1}})")
 declare("@@ ts_match_tt(text, text) -> bool", f"pg_ts_match({_VECTOR}{{0}}), {_QUERY}{{1}}))")

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 from quorate.sqlvalues.forms import FORMS, ValueForm
 from quorate.sqlvalues.search_tokens import SPACES, outline_of
 from quorate.sqlvalues.search_vectors import QUOTED, quoted_lexeme, read_lexeme
-from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, POSITION_MAX, analyzed
+from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, POSITION_MAX, analyzed
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -181,7 +181,7 @@ def _websearch_to_tsquery(configuration: str, text: str) -> str:
 
 
 for _name in ("to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery"):
-    declare(f"{_name}(text) -> tsquery", f"pg_{_name}('{DEFAULT_CONFIGURATION}', {{0}})")
+    declare(f"{_name}(text) -> tsquery", f"pg_{_name}({CURRENT_CONFIGURATION}, {{0}})")
 
 
 def _joined(left: str, right: str, operator: QueryItem) -> str:

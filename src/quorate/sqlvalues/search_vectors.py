@@ -10,7 +10,7 @@ from quorate.sqlvalues.array_text import dumped, flattened, unpacked
 from quorate.sqlvalues.forms import FORMS, ValueForm
 from quorate.sqlvalues.json_text import parsed
 from quorate.sqlvalues.search_tokens import LEXEME_BYTES_MAX, SPACES
-from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, POSITION_MAX, analyzed
+from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, POSITION_MAX, analyzed
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -107,10 +107,10 @@ def _json_to_tsvector(configuration: str, text: str) -> str:
     return _to_tsvector(configuration, *_strings_in(parsed(text)))
 
 
-declare("to_tsvector(text) -> tsvector", f"pg_to_tsvector('{DEFAULT_CONFIGURATION}', {{0}})")
-declare("to_tsvector(json) -> tsvector", f"pg_json_to_tsvector('{DEFAULT_CONFIGURATION}', {{0}})")
-declare("to_tsvector(jsonb) -> tsvector", f"pg_json_to_tsvector('{DEFAULT_CONFIGURATION}', {{0}})")
-declare("get_current_ts_config() -> text", f"('{DEFAULT_CONFIGURATION}')")
+declare("to_tsvector(text) -> tsvector", f"pg_to_tsvector({CURRENT_CONFIGURATION}, {{0}})")
+declare("to_tsvector(json) -> tsvector", f"pg_json_to_tsvector({CURRENT_CONFIGURATION}, {{0}})")
+declare("to_tsvector(jsonb) -> tsvector", f"pg_json_to_tsvector({CURRENT_CONFIGURATION}, {{0}})")
+declare("get_current_ts_config() -> text", CURRENT_CONFIGURATION)
 
 
 @function("|| tsvector_concat(tsvector, tsvector) -> tsvector")

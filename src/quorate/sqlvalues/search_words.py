@@ -10,10 +10,12 @@ from typing import Any, Final
 
 from quorate.sqlvalues import letters
 from quorate.sqlvalues.search_tokens import SearchToken, tokens_of
+from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.stop_words import STOP_WORDS
 from quorate.sqlvalues.types import sql_error
 
 DEFAULT_CONFIGURATION: Final = "english"
+CURRENT_CONFIGURATION: Final = "pg_search_configuration()"
 POSITION_MAX: Final = 16_383
 
 _STEMMED_BYTES_MAX: Final = 1000
@@ -48,6 +50,12 @@ _DIGESTS: Final = {
     "turkish": "596498436ca2ef0e",
     "yiddish": "a53b6ac01ccfadba",
 }
+
+
+@function()
+def _search_configuration() -> str:
+    """A connection that has settings replaces it."""
+    return DEFAULT_CONFIGURATION
 
 
 @cache

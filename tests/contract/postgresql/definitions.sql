@@ -307,3 +307,76 @@ SELECT id FROM t WHERE tags @> '{2}' ORDER BY 1
 SELECT id FROM t WHERE doc @> '{"a":1}'
 SELECT id FROM t WHERE body LIKE '%cats%' ORDER BY 1
 DROP TABLE t
+
+-- conflicts with exclusion constraints are skipped
+CREATE EXTENSION btree_gist
+CREATE TABLE t (id int PRIMARY KEY, a int, b int, price numeric(4, 1) CHECK (price > 0), CONSTRAINT e EXCLUDE USING gist (int4range(a, b) WITH &&))
+INSERT INTO t VALUES (1, 1, 3, 1.25), (2, 2, 4, 1), (3, 3, 5, DEFAULT), (1, 8, 9, 1), (4, 8, 9, 2) ON CONFLICT DO NOTHING RETURNING *
+INSERT INTO t VALUES (5, 20, 21, 1), (6, 1, 2, 1), (7, 1, 2, -1) ON CONFLICT DO NOTHING
+INSERT INTO t VALUES (5, 1, 2) ON CONFLICT (id) DO NOTHING
+INSERT INTO t VALUES (5, 1, 2), (6, 30, 31) ON CONFLICT ON CONSTRAINT e DO NOTHING RETURNING id
+INSERT INTO t VALUES (1, 40, 41) ON CONFLICT ON CONSTRAINT e DO NOTHING
+INSERT INTO t VALUES (7, 1, 2) ON CONFLICT ON CONSTRAINT e DO UPDATE SET a = 0
+INSERT INTO t SELECT * FROM t WHERE false ON CONFLICT DO NOTHING
+BEGIN
+ALTER TABLE t ADD c int
+WITH x AS (SELECT * FROM t) INSERT INTO t SELECT id + 10, a + 2, b + 2 FROM x ORDER BY id ON CONFLICT DO NOTHING RETURNING id
+COMMIT
+SELECT * FROM t ORDER BY id
+
+-- settings follow transactions
+SET lock_timeout = 1500; SET SESSION statement_timeout TO '120 s'
+SHOW statement_timeout
+SET lock_timeout = -1
+SET lock_timeout = '5 parsecs'
+SET lock_timeout = '25d'
+SET lock_timeout = 1 2
+SET LOCAL lock_timeout = '1h'
+SHOW lock_timeout
+BEGIN
+SET lock_timeout = 0
+SET LOCAL lock_timeout = '0.5min'
+SHOW lock_timeout
+SAVEPOINT a; SET lock_timeout = 7; ROLLBACK TO a
+SELECT current_setting('LOCK_timeout'), set_config('statement_timeout', '1d', true)
+COMMIT
+SELECT current_setting('lock_timeout'), current_setting('statement_timeout')
+CREATE TABLE t (a text, v tsvector DEFAULT to_tsvector('running'))
+CREATE INDEX ON t USING gin (to_tsvector(a))
+CREATE VIEW v AS SELECT to_tsvector('the Häuser dogs') a, plainto_tsquery('dogs') b, 'dogs' @@ 'dog' c, ts_headline('dogs', 'dog'::tsquery) d
+BEGIN
+SET default_text_search_config TO simple
+INSERT INTO t DEFAULT VALUES RETURNING v
+SELECT * FROM v
+ROLLBACK
+SELECT * FROM v
+SELECT set_config('default_text_search_config', 'German', false)
+SELECT *, get_current_ts_config() FROM v
+SET default_text_search_config = DEFAULT
+SHOW default_text_search_config
+RESET ALL
+
+-- the last values of sequences
+CREATE TABLE t (id serial PRIMARY KEY, a bigint); CREATE TABLE u (id serial PRIMARY KEY, t bigint); CREATE SEQUENCE s START 70
+SELECT lastval()
+SELECT nextval('s'), lastval()
+INSERT INTO t (a) VALUES (1), (2), (3)
+SELECT lastval(), currval('s')
+INSERT INTO u (t) VALUES (currval(pg_get_serial_sequence('t', 'id'))) RETURNING *
+SELECT setval('s', 5), lastval()
+SELECT nextval('t_id_seq'), lastval()
+
+-- a violated foreign key is named
+CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1), (2), (3)
+CREATE TABLE c (a int REFERENCES p, b int CONSTRAINT own REFERENCES p ON DELETE RESTRICT, d int REFERENCES p INITIALLY DEFERRED)
+INSERT INTO c VALUES (1, 2, 3)
+INSERT INTO c VALUES (9, 2, 9)
+UPDATE c SET b = 9
+DELETE FROM p WHERE id = 2
+DELETE FROM p WHERE id = 3
+BEGIN
+CREATE TABLE late (a int REFERENCES p INITIALLY DEFERRED); INSERT INTO late VALUES (9)
+INSERT INTO c VALUES (9, 2, 3)
+DELETE FROM p WHERE id = 2
+SET CONSTRAINTS ALL IMMEDIATE
+COMMIT

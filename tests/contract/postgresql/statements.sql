@@ -152,3 +152,10 @@ SELECT id, lag(price, -2) OVER (ORDER BY id), lag(id, stock, 0) OVER (PARTITION 
 SELECT id, lag(id, stock, 0) OVER (ORDER BY id), lead(id, stock, 0) OVER (ORDER BY id) FROM item
 SELECT (SELECT count(*) FROM (SELECT 1 AS z) x WHERE a > 3) FROM (SELECT id AS a FROM item) x
 SELECT "time"(TIMESTAMP '2020-01-02 03:04:05.678')
+SELECT 1 FROM item HAVING count(*) > 3
+SELECT 'many' FROM item WHERE id > 9 HAVING sum(price) > 3
+SELECT 1.5 FROM item WHERE false HAVING true UNION ALL SELECT 2 FROM item HAVING 1 < 2
+SELECT name FROM item HAVING true
+SELECT 1 FROM item ORDER BY count(*)
+SELECT label FROM shelf s WHERE EXISTS (SELECT 1 FROM item WHERE shelf = s.id HAVING count(*) > 2)
+SELECT left(version(), 11), pg_sleep(0.001), pg_sleep(-1), pg_sleep(NULL)

@@ -44,7 +44,7 @@ def outcome(connection, text):
     except (psycopg.Error, sqlite3.Error) as error:
         print("   ", repr(error))
         code = getattr(error, "sqlstate", None)
-        return code, error.diag.constraint_name if code in ("23505", "23514", "23P01") else None
+        return code, error.diag.constraint_name if code in ("23503", "23505", "23514", "23P01") else None
 
 
 def both(ours, postgresql, text):

@@ -187,9 +187,13 @@ def test_the_temporary_schema_needs_no_alias(sql, table):
         ("SELECT json_object(tags, tags) FROM item", "0A000"),
         ("SELECT \"like\"('abc', 'a%')", "0A000"),
         ("SELECT json_object('{a}', '{1}')", "0A000"),
-        ("SET LOCAL lock_timeout = '1s'", "0A000"),
+        ("SET search_path = other", "0A000"),
         ("SELECT json_build_array(item.*) FROM item", "0A000"),
-        ("SELECT setval('item_id_seq', 50); INSERT INTO item DEFAULT VALUES; SELECT currval('item_id_seq')", "55000"),
+        (
+            "SELECT setval('item_id_seq', 50); INSERT INTO item VALUES (DEFAULT), (9); SELECT currval('item_id_seq')",
+            "55000",
+        ),
+        ("INSERT INTO item (stock) VALUES (1); INSERT INTO item (stock) VALUES (lastval())", "55000"),
     ],
 )
 def test_what_would_have_another_answer_is_refused(sql, text, sqlstate):

@@ -12,6 +12,7 @@ import pytest
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
 from quorate.kernel import seconds
+from quorate.server import leases
 from quorate.sim import World
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.advisory_locks import LEASE_S, AdvisoryLocks
@@ -143,6 +144,61 @@ async def a_former_holder_cannot_commit(stage, one, other):
     assert await one("SELECT count(*) FROM t") == 1
 
 
+async def an_advisory_lock_outlasts_a_stall_of_the_node(stage, one, other):
+    def work(sql):
+        sql.execute("SELECT pg_advisory_lock(1)")
+        time.sleep(3 * LEASE_S)
+        with contextlib.suppress(sqlite3.OperationalError):
+            sql.execute("UPDATE t SET n = 2")
+
+    async def main(env):
+        async with stage.client(env) as db:
+            await stage.in_thread(db, work, dialect="postgresql")
+
+    (host := stage.world.host("holder")).start(main)
+    node = stage.leader()
+    for pause_s, action in ((1, host.pause), (0, node.pause), (LEASE_S + 2, node.resume), (1, host.resume)):
+        await asyncio.sleep(pause_s)
+        action()
+    await asyncio.sleep(2 * LEASE_S)
+    assert await one("SELECT n FROM t") == 2
+
+
+async def timeouts_that_were_set_end_waits(stage, one, other):
+    async def seconds_until(error, text):
+        began = time.monotonic()
+        with pytest.raises(error):
+            await one(text)
+        return round(time.monotonic() - began)
+
+    lock, statement, write = quorate.sql.LockTimeout, quorate.sql.StatementTimeout, "UPDATE t SET n = 2"
+    await other("BEGIN; UPDATE t SET n = 1")
+    assert await seconds_until(lock, f"SET lock_timeout = '2s'; {write}") == 2
+    assert await seconds_until(lock, "SET LOCAL lock_timeout = '3s'; ALTER TABLE t ADD x int") == 3
+    assert await seconds_until(lock, f"BEGIN; SET lock_timeout = '4s'; ROLLBACK; {write}") == 2
+    assert await seconds_until(statement, f"SET lock_timeout = 0; SET statement_timeout = '3s'; {write}") == 3
+    assert await seconds_until(statement, "ALTER TABLE t ADD x int") == 3
+    assert await seconds_until(statement, "SELECT pg_sleep(9)") == 3
+    assert await one("RESET ALL; SELECT pg_sleep(4); SHOW lock_timeout") == "30s"
+
+
+async def a_skipping_insert_waits_for_the_row_in_its_way(stage, one, other):
+    await one("CREATE TABLE e (id serial PRIMARY KEY, a int, b int, EXCLUDE USING gist (int4range(a, b) WITH &&))")
+    insert = "INSERT INTO e (a, b) VALUES ({0}, {0} + 2) ON CONFLICT DO NOTHING RETURNING a".format
+    for start, end, expected in ((10, "ROLLBACK", 11), (20, "COMMIT", None)):
+        await other(f"BEGIN; {insert(start)}")
+        waiting = one(insert(start + 1))
+        await asyncio.sleep(1)
+        await other(end)
+        assert await waiting == expected
+    await one("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM e")
+    await other(insert(30))
+    with pytest.raises(quorate.sql.SerializationFailure):
+        await one(insert(31))
+    text = "INSERT INTO e (a, b) VALUES (?, ?), (?, 99) ON CONFLICT DO NOTHING"
+    assert (await asyncio.to_thread(other.sql.executemany, text, [(1, 2, 90), (3, 4, 91)])).rowcount == 3
+
+
 async def holders_exclude_each_other_through_elections(stage, one, other):
     async def client(run, rng):
         for _ in range(12):
@@ -174,6 +230,9 @@ async def holders_exclude_each_other_through_elections(stage, one, other):
         advisory_locks_are_counted_and_end_with_their_owner,
         a_deadlock_of_advisory_locks_fails_one_side,
         a_former_holder_cannot_commit,
+        an_advisory_lock_outlasts_a_stall_of_the_node,
+        timeouts_that_were_set_end_waits,
+        a_skipping_insert_waits_for_the_row_in_its_way,
     ],
 )
 def test_on_one_node(scene):
@@ -195,6 +254,7 @@ def test_on_three_nodes(seed):
             lambda _, call, *values: call(*values),
             a_sequence_neither_waits_nor_repeats_nor_skips,
         ),
+        (leases, "_GAP_MAX", seconds(900), an_advisory_lock_outlasts_a_stall_of_the_node),
         (ConnectionFunctions, "before_commit", lambda *_: None, a_former_holder_cannot_commit),
         (
             AdvisoryLocks,

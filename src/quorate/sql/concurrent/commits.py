@@ -164,7 +164,7 @@ def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({})
     assert branch is not None, "only a statement can use the turn instead"
     if tx.needs_full_check and tx.space.has_foreign_keys:
-        raise broken_foreign_key()
+        raise broken_foreign_key(broken_reference(tx.space.engine, branch.schema, tx.space.log))
     tx.space.deferrals.check(tx.space.engine, tx.space.deferrals.late, with_deferred=True)
     request, loss_count = _announcement(tx), tx.locks.loss_count
     assert request.written is not None, "a commit is announced"
@@ -206,11 +206,10 @@ def check_references(tx: RowTransaction) -> None:
     if not space.has_foreign_keys:
         return
     if tx.writes_pages:
-        is_broken = tx.needs_full_check and bool(space.run("SELECT 1 FROM pragma_foreign_key_check LIMIT 1").get)
-    else:
-        is_broken = bool(space.log) and broken_reference(space.engine, space.planner.schema, space.log) is not None
-    if is_broken:
-        raise broken_foreign_key()
+        if tx.needs_full_check or space.file.has_library:  # SQLite's own error would not name the key
+            tx.check_all_references(with_deferred=True)
+    elif space.log and (key := broken_reference(space.engine, space.planner.schema, space.log)):
+        raise broken_foreign_key(key)
 
 
 def _commit_with_turn(tx: RowTransaction) -> None:

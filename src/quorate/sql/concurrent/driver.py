@@ -24,7 +24,7 @@ from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
-from quorate.sql.concurrent.runs import UnloggableError
+from quorate.sql.concurrent.runs import UnloggableError, find_foreign_key
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import PinnedSession, Workspace
 from quorate.sql.concurrent.writes import LockingStatement
@@ -77,6 +77,8 @@ class Driver:
         self.tx: RowTransaction | None = None
         self.companion: Companion | None = None
         self.level = options.level
+        # What SET has said, once that is committed. See `RowTransaction.settings`.
+        self.settings: dict[str, str | None] = {}
         self.space = Workspace(engine, file, session)
         self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
         self.calls = ReadLog()
@@ -392,7 +394,12 @@ class Driver:
             self.space.note_definition()
         may_defer = kind is StatementKind.WRITE and self.space.file.has_library
         with tx.checked_statement() if tx is not None and may_defer else nullcontext():
-            return self._run_as_is(text, items, counts=statement.changes_rows)
+            try:
+                return self._run_as_is(text, items, counts=statement.changes_rows)
+            except apsw.ConstraintError as error:
+                if may_defer and is_plain and len(items) == 1 and str(error).startswith("FOREIGN KEY"):
+                    find_foreign_key(self.space, error, text, items[0])
+                raise
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""
@@ -496,6 +503,7 @@ class Driver:
         self.before_commit()
         try:
             commits.commit(tx)
+            self.settings.update((name, value) for name, value, is_local in tx.settings if not is_local)
         except QuorateError as cause:
             error = to_sqlite(cause, is_commit=True)
             raise error from error.__cause__

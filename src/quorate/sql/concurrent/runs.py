@@ -11,7 +11,17 @@ from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sqlcore import RowChange, Values, children_clause, identity_of, messages, read_row, removed_parents
+from quorate.sqlcore import (
+    RowChange,
+    Schema,
+    Values,
+    broken_reference,
+    children_clause,
+    identity_of,
+    messages,
+    read_row,
+    removed_parents,
+)
 
 
 class UnloggableError(Exception):
@@ -210,6 +220,11 @@ class StatementRun:
             merge(keys, {one.table: messages.PASS, row: messages.PASS})
         return keys
 
+    def name_foreign_key(self) -> None:
+        """Add the key to an error that is about one. It needs the state before the statement."""
+        if self._space.file.has_library and str(self.error).startswith("FOREIGN KEY"):
+            self._space.holds_after(self.changes, lambda: _name_foreign_key(self._space, self.error, self.changes))
+
     def _children(self) -> list[RowChange]:
         engine, schema, found = self._space.engine, self._space.planner.schema, []
         for change in self.changes[: messages.ROW_COUNT_MAX]:
@@ -218,3 +233,28 @@ class StatementRun:
                     query = f"SELECT {child.identity[0]}, * {children_clause(key)} LIMIT 1"
                     found += [RowChange(key.child, row[0], row[1:], 0, None) for row in engine.execute(query, values)]
         return found
+
+
+def _name_foreign_key(space: Workspace, error: object, changes: list[RowChange]) -> bool:
+    """Add to an error what SQLite does not say. It needs the state with the refused changes."""
+    key = broken_reference(space.engine, Schema(space.engine), changes, space.deferrals.is_immediate)
+    vars(error)["_foreign_keys"] = [key] if key else []
+    return True
+
+
+def find_foreign_key(space: Workspace, error: Exception, text: str, parameters: Any) -> None:
+    """Name the key that a statement without a log has violated, by a trial run in which all keys are deferred."""
+
+    def try_deferred() -> bool:
+        recorder, changes, size_bytes = space.recorder, list[RowChange](), space.recorder.size_bytes
+        space.engine.pragma("defer_foreign_keys", 1)
+        recorder.changes = changes
+        try:
+            space.engine.execute(text, parameters).fetchall()
+        finally:  # this clears SQLite's count of violations, which the rollback then restores
+            recorder.changes, recorder.size_bytes = None, size_bytes
+            space.engine.pragma("defer_foreign_keys", int(space.defers_all))
+        return _name_foreign_key(space, error, changes)
+
+    with space.without_effects(is_needed=False), contextlib.suppress(sqlite3.DataError):
+        space.holds_after([], try_deferred)

@@ -24,6 +24,7 @@ from quorate.sqlcore import Head, Schema, broken_reference, conflicts_of, messag
 
 # A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
 _YOUNG: Final = seconds(5)
+_VIOLATED: Final = 'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
 _READ_COUNT_MAX: Final = 1_000
 # A transaction tries to lock whole tables when it has this many keys, or has replayed this many rows.
 TABLE_LOCK_KEY_COUNT: Final = 10_000
@@ -41,6 +42,7 @@ class Savepoint(NamedTuple):
     applied: int = 0
     # See `Deferrals.modes`.
     modes: Mapping[str, bool] = {}
+    setting_count: int = 0
 
 
 class KeyUse(NamedTuple):
@@ -80,6 +82,8 @@ class RowTransaction:
     steps: list[Step] = field(default_factory=list)
     uses: list[KeyUse] = field(default_factory=list)
     results: list[ShownResult] = field(default_factory=list)
+    # What SET has said: a name, a value or None for the default, and whether it is local.
+    settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
     # Why it accepts nothing but a rollback.
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
@@ -303,7 +307,7 @@ class RowTransaction:
             try:
                 space.deferrals.check_statement(space.engine)
                 if space.has_own_timing:
-                    self._check_all_references()
+                    self.check_all_references()
             except BaseException:
                 if space.engine.in_transaction:
                     space.run("ROLLBACK TO checked")
@@ -319,7 +323,7 @@ class RowTransaction:
         try:
             if self.writes_pages:
                 deferrals.check(space.engine, deferrals.late, with_deferred=False)
-                self._check_all_references()
+                self.check_all_references()
             elif space.log:
                 self.show_current()
                 space.check_immediate(space.log)
@@ -327,13 +331,15 @@ class RowTransaction:
             deferrals.modes = before
             raise
 
-    def _check_all_references(self) -> None:
+    def check_all_references(self, *, with_deferred: bool = False) -> None:
+        """Raise IntegrityError if a foreign key is violated, for a transaction without a log."""
         space, engine = self.space, self.space.engine
         if space.has_foreign_keys and (self.needs_full_check or engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]):
-            schema = Schema(engine)
-            for child, number in list(engine.execute('SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check')):
-                if any(map(space.deferrals.is_immediate, schema.table(engine, child).references[number : number + 1])):
-                    raise broken_foreign_key()
+            schema, found = Schema(engine), list(engine.execute(_VIOLATED))
+            keys = [key for child, at in found for key in schema.table(engine, child).references[at : at + 1]]
+            due = [key for key in keys if with_deferred or space.deferrals.is_immediate(key)]
+            if due or (found and with_deferred):
+                raise broken_foreign_key(*due)
 
     # -- savepoints --------
 
@@ -344,7 +350,9 @@ class RowTransaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
         applied = self.branch.applied if self.branch else 0
         self.savepoints.append(
-            Savepoint(name, trail_count, len(self.steps), len(self.uses), applied, space.deferrals.modes)
+            Savepoint(
+                name, trail_count, len(self.steps), len(self.uses), applied, space.deferrals.modes, len(self.settings)
+            )
         )
         space.savepoints.append(len(space.log))
 
@@ -374,7 +382,11 @@ class RowTransaction:
                 result.is_repeated = check and partial(space.holds_after, undone[: result.position - length], check)
                 result.position = length
         del self.savepoints[number + 1 :], space.savepoints[number + 1 :], space.log[length:]
-        del self.steps[savepoint.step_count :], self.uses[savepoint.use_count :]
+        del (
+            self.steps[savepoint.step_count :],
+            self.uses[savepoint.use_count :],
+            self.settings[savepoint.setting_count :],
+        )
         if self.branch is not None:
             self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:

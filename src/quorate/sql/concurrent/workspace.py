@@ -270,8 +270,8 @@ class Workspace:
         """Raise IntegrityError if some changes, which were made, violate a constraint that is not deferred."""
         schema, is_due = self.planner.schema, self.deferrals.is_immediate
         checks_references = self.has_foreign_keys and (self.deferrals.modes or not self.defers_all)
-        if checks_references and broken_reference(self.engine, schema, changes, is_due):
-            raise broken_foreign_key()
+        if checks_references and (key := broken_reference(self.engine, schema, changes, is_due)):
+            raise broken_foreign_key(key)
         for exclusion, _ in conflicts_of(self.engine, schema, changes):
             if is_due(exclusion):
                 raise exclusion.error()

@@ -118,6 +118,7 @@ class LockingStatement:
         if run.error is not None:
             run.undo()
             space.move(space.head)
+            run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS:
                 obstacles = run.obstacles()
         written, deferred = space.planner.keys.of_changes(

@@ -16,7 +16,7 @@ from quorate.common.sql_errors import (
 )
 from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, QuorateError, UsageError
 from quorate.sql.databases.turn import Busy
-from quorate.sqlcore import with_code
+from quorate.sqlcore import ForeignKey, with_code
 
 _RULES: Final = "; a user needs +@read +@write database=NAME to change a database, and %R~quorate:sql:* to list them"
 
@@ -54,9 +54,11 @@ def ended(why: str) -> Exception:
     return with_code(OperationalError(why), apsw.SQLITE_ABORT)
 
 
-def broken_foreign_key() -> Exception:
-    """Return the error that SQLite has for it."""
-    return with_code(IntegrityError("FOREIGN KEY constraint failed"), apsw.SQLITE_CONSTRAINT_FOREIGNKEY)
+def broken_foreign_key(*keys: ForeignKey | None) -> Exception:
+    """Return the error that SQLite has for it. A typed connection names the keys."""
+    error = with_code(IntegrityError("FOREIGN KEY constraint failed"), apsw.SQLITE_CONSTRAINT_FOREIGNKEY)
+    vars(error)["_foreign_keys"] = [key for key in keys if key]
+    return error
 
 
 def stale_snapshot() -> Exception:

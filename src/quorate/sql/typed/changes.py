@@ -2,13 +2,13 @@
 
 import sqlite3
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.queries import compile_common, compile_items
 from quorate.sql.typed.relations import Relation, TypedColumn
-from quorate.sql.typed.scopes import Scope, Source
+from quorate.sql.typed.scopes import MARK, Scope, Source
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
@@ -18,17 +18,33 @@ from quorate.sqlvalues import DYNAMIC, sql_error
 _DEFAULT: Final = nodes.Operation("default", [])
 
 
-def compile_change(change: nodes.Change, outer: Scope) -> tuple[str, list[Value]]:
-    """Return the text of a statement, and the columns that it returns."""
+class CompiledChange(NamedTuple):
+    """A statement, and the columns that it returns."""
+
+    text: str
+    columns: list[Value]
+    # The exclusion constraints whose violations it has to skip, which SQLite cannot do. If there are any, the text
+    # inserts one row. This query gives the rows, and their values count as parameters after those of the statement.
+    skipped: tuple[str, ...]
+    source: str
+
+
+def compile_change(change: nodes.Change, outer: Scope) -> CompiledChange:
+    """Compile a statement."""
     prefix, outer = compile_common(change.common, outer)
     table, name = stored_table(change.target, outer)
     alias = change.target.alias or table.name
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
+    skipped, source = _skipped_exclusions(change, table), ""
     if change.verb == "insert":
-        text = f"{verb} INTO {target} {_new_rows(change, table, outer)}"
+        filled, rows = _new_rows(change, table, outer)
+        if skipped:
+            marks = (f"{MARK}{number}{MARK}" for number, _ in enumerate(filled, len(scope.unit.types)))
+            source, rows = f"{prefix}SELECT * FROM ({rows})", f"VALUES ({', '.join(marks)})"
+        text = f"{verb} INTO {target} {_listed(filled)} {rows}"
         seen_count, body = len(scope.unit.tables), change.rows and change.rows.body
-        text += "".join(_conflict(one, table, scope) for one in change.conflicts)
+        text += "".join(_conflict(one, table, scope) for one in change.conflicts if one.constraint not in skipped)
         if table in scope.unit.tables[seen_count:] and not (isinstance(body, nodes.ValueRows) and len(body.rows) == 1):
             raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")
     else:
@@ -44,9 +60,15 @@ def compile_change(change: nodes.Change, outer: Scope) -> tuple[str, list[Value]
             text = f"{verb} {target} SET {assignments}{origin}{where}"
     # Here SQLite knows the table only by its own name.
     columns = _returned(change, outer.inner(Source.of(table, alias, table.name))) if change.returning else []
-    return prefix + text + " RETURNING " * bool(columns) + ", ".join(
-        f"{one.sql} AS {quoted(one.name)}" for one in columns
-    ), columns
+    text += " RETURNING " * bool(columns) + ", ".join(f"{one.sql} AS {quoted(one.name)}" for one in columns)
+    return CompiledChange(prefix + text, columns, skipped, source)
+
+
+def _skipped_exclusions(change: nodes.Change, table: Relation) -> tuple[str, ...]:
+    if any(one.assignments and one.constraint in table.exclusions for one in change.conflicts):
+        raise sql_error("42809", "ON CONFLICT DO UPDATE is not supported with exclusion constraints")
+    named = {one.constraint for one in change.conflicts if not one.assignments and not one.keys}
+    return tuple(name for name in table.exclusions if named & {name, ""})
 
 
 def _returned(change: nodes.Change, scope: Scope) -> list[Value]:
@@ -104,7 +126,7 @@ def _check_writable(column: TypedColumn) -> None:
         raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
 
 
-def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
+def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[TypedColumn], str]:
     query, names = change.rows, change.target.column_names
     columns = _columns(table, names) if names else list(table.columns.values())
     if change.overrides_identity:
@@ -117,14 +139,14 @@ def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
         texts = ", ".join(
             f"({', '.join(_stored(row, columns, scope) + ['NULL'] * len(nulls))})" for row in query.body.rows
         )
-        return f"{_listed([one for one in columns + nulls if not one.is_generated])} VALUES {texts}"
+        return [one for one in columns + nulls if not one.is_generated], f"VALUES {texts}"
     rows = scope.rows(query).wrapped()
     columns = columns if names else columns[: len(rows.columns)]
     _check_counts(rows.columns, columns)
     for column in columns:
         _check_writable(column)
     nulls, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
-    return f"{_listed(columns + nulls)} {rows.text(values + ['NULL'] * len(nulls))} WHERE 1"
+    return columns + nulls, f"{rows.text(values + ['NULL'] * len(nulls))} WHERE 1"
 
 
 def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn]:

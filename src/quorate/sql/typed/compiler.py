@@ -10,6 +10,7 @@ from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, Relations, TypedColumn
 from quorate.sql.typed.scopes import MARK, Scope, Source, Unit, computed_once
+from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
 
@@ -23,6 +24,9 @@ class Compiled(NamedTuple):
     order: list[int]
     # See `Unit`.
     pinned: dict[tuple[int, Callable[[Any], Any]], Any]
+    # See `CompiledChange`.
+    skipped: tuple[str, ...] = ()
+    source: "Compiled | None" = None
 
 
 def compile_expression(
@@ -44,6 +48,8 @@ def compile_expression(
 def compile_statement(text: str, relations: Relations, rows: Mapping[str, Relation] | None = None) -> Compiled:
     """Compile a statement of a definition. The rows are NEW and OLD of a trigger."""
     found = compile_tree(tree := Parser(text).statement(), relations, (), (), rows)
+    if found.skipped:
+        raise unsupported("skipping the conflicts of an exclusion constraint in a trigger", "use WHERE NOT EXISTS")
     return found._replace(text=computed_once(found.text)) if isinstance(tree, nodes.Query) else found
 
 
@@ -60,12 +66,16 @@ def compile_tree(
     for source in scope.sources:
         source.needs_name = True
     if isinstance(tree, nodes.Change):
-        text, columns = compile_change(tree, scope)
+        text, columns, skipped, query = compile_change(tree, scope)
     else:
         columns = (found := scope.rows(tree)).columns
-        text = found.text(names=[one.name for one in columns])
-    pieces = text.split(MARK)
+        text, skipped, query = found.text(names=[one.name for one in columns]), (), ""
     shown = [
         TypedColumn(one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "") for one in columns
     ]
-    return Compiled("?".join(pieces[::2]), shown, list(map(int, pieces[1::2])), unit.pinned)
+    return _unmarked(text, shown, unit)._replace(skipped=skipped, source=_unmarked(query, [], unit) if query else None)
+
+
+def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
+    pieces = text.split(MARK)
+    return Compiled("?".join(pieces[::2]), columns, list(map(int, pieces[1::2])), unit.pinned)

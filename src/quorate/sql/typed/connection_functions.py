@@ -1,8 +1,9 @@
-"""The functions whose results depend on the connection: clocks, random ids, sequences and advisory locks.
+"""The functions whose results depend on the connection: clocks, random ids, settings, sequences and advisory locks.
 
 The driver may run a write several times. Each run gets the results of the first, so that no effect happens twice.
 """
 
+import asyncio
 import sqlite3
 import uuid
 import weakref
@@ -13,21 +14,25 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.kernel import SECOND
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.databases.errors import ended
 from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
+from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
 from quorate.sqlvalues import library, sql_error
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_SLEEP_STEP_S: Final = 0.05
 
 
 class NeedsTurnError(Exception):
@@ -39,6 +44,12 @@ def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
     tables = (catalog.describe(name) for name in catalog.names() if sequence.startswith(name[:14]))
     keys = ((table.name, key.name) for table in tables if table and (key := rowid_column(table)))
     return next((table for table, key in keys if chosen_name(table, [key], "seq") == sequence), None)
+
+
+def _required(driver: Callable[[], Driver | None], what: str) -> Driver:
+    if (found := driver()) is None:
+        raise sql_error("0A000", f"{what} need a connection with an isolation level")
+    return found
 
 
 class ConnectionFunctions:
@@ -64,8 +75,7 @@ class ConnectionFunctions:
         self._results: dict[object, list[Any]] = {}
         self._unused: dict[object, list[Any]] = {}
         self._run: object = None
-        # What `nextval` has last returned for each sequence.
-        self._last_values: dict[str, int] = {}
+        self.last_values, self.settings = LastValues(), SessionSettings(partial(_required, self._driver, "settings"))
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
         register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
@@ -73,12 +83,17 @@ class ConnectionFunctions:
         register(
             "pg_statement_time", self._recorded("time", lambda: self._time(self._statement_ns)), 0, deterministic=True
         )
+        configuration = self._recorded("configuration", lambda: self.settings.search_configuration)
+        register("pg_search_configuration", configuration, 0, deterministic=True)
+        register("pg_set_config", self._recorded("set", self._set_config))
         volatile: dict[str, Callable[..., Any]] = {
             "pg_clock_time": self._time,
             "pg_random_uuid": lambda: uuid.uuid4().hex,  # noqa: TID251  (applications use them as secrets)
             "pg_nextval": self._step,
             "pg_setval": lambda name, value, is_called=1: self._step(name, value, is_called),
-            "pg_currval": self._last_value,
+            "pg_currval": lambda *name: self.last_values.get(*[Reader(one).table_name() for one in name]),
+            "pg_setting": self.settings.show,
+            "pg_sleep": self._sleep,
             "pg_serial_sequence": self._serial_sequence,
             "pg_database_name": lambda: session.store.name,
             "pg_advisory": self._advisory,
@@ -106,12 +121,25 @@ class ConnectionFunctions:
     def _time(self, wall_ns: int = 0) -> Any:
         return library.encode(_EPOCH + timedelta(microseconds=(wall_ns or self._wall_ns()) // 1000))
 
+    def _sleep(self, span_s: float) -> str:
+        clock = _required(self._driver, "pauses").clock
+        end_ns = clock.now() + span_s * SECOND
+        while (left_ns := end_ns - clock.now()) > 0:
+            self._session.runner.run(asyncio.sleep(min(left_ns / SECOND + 0.001, _SLEEP_STEP_S)))
+            clock.is_interrupted |= clock.is_unwanted()
+            clock.check()
+        return ""
+
+    def _set_config(self, name: str | None, value: str | None, is_local: int | None) -> str:
+        return self.settings.change(name or "", value, is_local=bool(is_local))
+
     # -- what the driver reports --------
 
     def begin_statement(self, driver: Driver) -> None:
         """See `Companion`."""
         self._statement_ns, self._results, self._unused = self._wall_ns(), {}, {}
         self._transaction_ns = self._transaction_ns or self._statement_ns
+        self.settings.apply()
         if self.locks.has_lost_any():
             driver.abandon(why := "the connection has lost its advisory locks, because it could not renew them in time")
             self.locks.abandon()
@@ -119,12 +147,14 @@ class ConnectionFunctions:
 
     def before_commit(self, driver: Driver) -> None:
         """See `Companion`."""
+        self.settings.apply()
         if self.locks and driver.tx is not None and self.locks.require_in not in driver.tx.steps:
             driver.tx.steps.append(self.locks.require_in)
 
     def end_transaction(self) -> None:
         """See `Companion`."""
         self._transaction_ns = 0
+        self.settings.apply()
         self.locks.end_transaction()
 
     def close(self) -> None:
@@ -140,9 +170,7 @@ class ConnectionFunctions:
     # -- advisory locks --------
 
     def _advisory(self, name: str, *numbers: int) -> bool | str:
-        key, driver = AdvisoryKey(numbers, "shared" in name), self._driver()
-        if driver is None:
-            raise sql_error("0A000", "advisory locks need a connection with an isolation level")
+        key, driver = AdvisoryKey(numbers, "shared" in name), _required(self._driver, "advisory locks")
         if "unlock" in name:
             return self.locks.unlock(key) if numbers else self.locks.unlock(None) or ""
         is_got = self.locks.take(key, driver.clock, waits="try" not in name, is_for_transaction="xact" in name)
@@ -184,10 +212,9 @@ class ConnectionFunctions:
             if not str(error).startswith("no such table"):
                 raise
             value = None
-        if value is None:  # `currval` cannot know it, because inserts move it without a call
-            return self._step_ids(name, position)
+        is_of_ids, value = value is None, self._step_ids(name, position) if value is None else value
         if not position or position[1]:
-            self._last_values[name] = value
+            self.last_values.note_call(name, value, is_next=not position, is_of_ids=is_of_ids)
         return value
 
     def _step_ids(self, name: str, position: tuple[int, ...]) -> int:
@@ -199,13 +226,6 @@ class ConnectionFunctions:
         last_row = self._engine.last_insert_rowid()
         sequences.set_last_id(self._run_here, table, value - (not is_called))
         self._engine.set_last_insert_rowid(last_row)
-        return value
-
-    def _last_value(self, spelled: str) -> int:
-        if (value := self._last_values.get(Reader(spelled).table_name())) is None:
-            raise sql_error(
-                "55000", f"currval({spelled}) needs an earlier nextval; for a generated id, use RETURNING instead"
-            )
         return value
 
     def _serial_sequence(self, table_name: str, column_name: str) -> str | None:

@@ -20,12 +20,13 @@ from quorate.sql.concurrent.driver import Driven, Driver
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
+from quorate.sql.databases.errors import not_serializable
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.parameters import bindable
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, statements_in, words_of
 from quorate.sql.typed import nodes
-from quorate.sql.typed.connection_functions import NeedsTurnError, table_of_ids
+from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
 from quorate.sql.typed.schema.catalog import Catalog, Hints
@@ -45,7 +46,6 @@ _ADVICE: Final = {
     **dict.fromkeys(("listen", "unlisten", "notify"), "use a stream or a queue"),
     **dict.fromkeys(("call", "do"), "write a stored procedure in Python instead"),
     **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
-    **dict.fromkeys(("set", "show", "reset"), "timeouts and other settings are options of the connection"),
     "copy": "use executemany, or `quorate sql --import`",
     "lock": "use pg_advisory_xact_lock(), or BEGIN IMMEDIATE",
     "refresh": "replace the materialized view with a view or a table",
@@ -55,6 +55,10 @@ _UNKNOWN_NAME: Final = re.compile(r"no such (function|collation)(?: sequence)?: 
 _ITEM_COUNT: Final = 1_000
 
 _Bound = tuple[tuple[SqlType | None, ...], list[Any]]
+
+
+def _fail_for_later_row() -> None:
+    raise not_serializable("another transaction has added a conflicting row")
 
 
 class TypedConnection(Driven, Protocol):
@@ -74,6 +78,8 @@ class TypedDriver:
 
     def __init__(self, connection: TypedConnection, driver: Driver) -> None:
         self.driver, self._connection, self._space = driver, connection, driver.space
+        assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
+        self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
         # The schema with the definitions that no other connection sees.
         self._own: TypedSchema | None = None
 
@@ -142,16 +148,27 @@ class TypedDriver:
         if isinstance(error, apsw.SQLError) and (found := _UNKNOWN_NAME.fullmatch(str(error))):
             return sql_error("42883" if found[1] == "function" else "42704", f"{found[1]} {found[2]} does not exist")
         schema = self._known() or self._own
-        return translated(error, schema.catalog if schema else Catalog([]))
+        found = translated(error, schema.catalog if schema else Catalog([]))
+        if self._own and getattr(found, "sqlstate", "") == "23503" and not getattr(found, "constraint_name", ""):
+            return translated(error, self._own.catalog)  # the failed commit has taken its definition back
+        return found
 
     # -- statements --------
 
     def execute(self, sql: str, parameters: Any) -> Outcome:
         """Run a statement. Without parameters it may be several, and the result is that of the last."""
-        if isinstance(sql, str) and ";" in sql and not parameters:
-            *others, sql = [type(sql)(one) for one in statements_in(sql) if Reader(one).word] or [""]
-            for text in others:
-                deque(self.execute(text, ()).rows, 0)
+        try:
+            if isinstance(sql, str) and ";" in sql and not parameters:
+                *others, sql = [type(sql)(one) for one in statements_in(sql) if Reader(one).word] or [""]
+                for text in others:
+                    deque(self._execute_one(text, ()).rows, 0)
+            return self._execute_one(sql, parameters)
+        finally:
+            if self._settings.of_script and not self.driver.is_running:
+                self._settings.of_script.clear()
+                self._settings.apply()
+
+    def _execute_one(self, sql: str, parameters: Any) -> Outcome:
         statement = self._connection._statements.get(sql) or self._connection._statement(sql)
         verb = statement.verb
         if verb in _COMPILED or (not verb and statement.text and Reader(sql).word):
@@ -160,10 +177,18 @@ class TypedDriver:
         if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
             if parameters:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
+            self._settings.apply()
             with self._as_one(), in_zone(self._connection._time_zone):
                 self.define(sql)
             return Outcome((), ())
-        if verb in _ADVICE and not Reader(sql).has("set transaction"):
+        if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):
+            if parameters:
+                raise sql_error("42P02", f"{verb.upper()} cannot have parameters; use set_config()")
+            # Where a write would begin a transaction, SET LOCAL does too.
+            self._connection._before_driven(is_write=False, is_rows=Reader(sql).has("set local"))
+            run = partial(self._settings.run, sql)
+            return run() if self.driver.is_running else self.driver.guarded(sql, run)
+        if verb in _ADVICE:
             raise unsupported(verb.upper(), _ADVICE[verb])
         return self.driver.execute(self._connection, statement, bindable(parameters))
 
@@ -185,14 +210,14 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, False, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if len(items) > 1 and (prepared.pinned or isinstance(parsed.tree, nodes.Query)):
+            if len(items) > 1 and (prepared.pinned or prepared.source or isinstance(parsed.tree, nodes.Query)):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
-            given = [[values[number] for number in prepared.order] for _, values in items]
-            statement, space.expected_schema = prepared.statement, schema.tag
-            if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
-                statement, given = Statement(space.engine, short[0]), [short[1]]
+            space.expected_schema, count = schema.tag, 0
+            if prepared.ids:
+                self._last_values.forget(prepared.ids)
             try:
-                rows, _, count = self.driver.execute_together(self._connection, statement, given)
+                run = self._run_skipping if prepared.source else self._run_prepared
+                rows, _, count = run(prepared, [values for _, values in items])
                 return Outcome(map(prepared.decode, rows) if prepared.decode else rows, prepared.columns, count)
             except (SchemaChangedError, apsw.SQLError) as error:
                 if isinstance(error, apsw.SQLError) and (is_doubtful or space.head.schema == schema.tag):
@@ -205,12 +230,46 @@ class TypedDriver:
                     return outcome._replace(rows=list(outcome.rows))
             finally:
                 space.expected_schema = outer
+                if prepared.ids:
+                    self._last_values.note_ids(prepared.ids, space.engine.last_insert_rowid() if count > 0 else None)
+
+    def _run_prepared(self, prepared: Prepared, items: list[Any]) -> Outcome:
+        statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]
+        if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
+            statement, given = Statement(self._space.engine, short[0]), [short[1]]
+        return self.driver.execute_together(self._connection, statement, given)
+
+    def _run_skipping(self, prepared: Prepared, items: list[Any]) -> Outcome:
+        """Insert the rows that violate no exclusion constraint. A batch with a violation is tried again in halves."""
+        assert prepared.source is not None, "the statement was split"
+        self._connection._before_driven(is_write=True, is_rows=True)
+        rows, count, given = list[Any](), 0, {at: items[0][at] for at in prepared.order if at < len(items[0])}
+        with self._as_one(self.driver.level):
+            new = [
+                given | dict(enumerate(row, len(items[0]))) for row in self._run_prepared(prepared.source, items).rows
+            ]
+            batches = [new] if new else []
+            while batches:
+                batch = batches.pop()
+                try:
+                    with self._as_one():
+                        outcome = self._run_prepared(prepared, batch)
+                    rows += outcome.rows
+                    count += outcome.changed_count
+                except (apsw.ConstraintError, sqlite3.IntegrityError) as error:
+                    if getattr(self.translated(error), "constraint_name", None) not in prepared.skipped:
+                        raise
+                    if isinstance(error, sqlite3.IntegrityError):  # no trigger saw that row, so the snapshot lacks it
+                        self.driver.guarded("", _fail_for_later_row)
+                    if half := len(batch) // 2:
+                        batches += [batch[half:], batch[:half]]
+        return Outcome(rows, (), count)
 
     @contextlib.contextmanager
-    def _as_one(self) -> Iterator[None]:
+    def _as_one(self, level: str = READ_COMMITTED) -> Iterator[None]:
         """Make several statements succeed or fail together, in a transaction of their own if none is open."""
         driver, run, is_alone = self.driver, self._connection._run, self.driver.tx is None
-        run(f"BEGIN ISOLATION LEVEL {READ_COMMITTED}" if is_alone else "SAVEPOINT quorate_statement")
+        run(f"BEGIN ISOLATION LEVEL {level}" if is_alone else "SAVEPOINT quorate_statement")
         try:
             self._connection._before_driven(is_write=True, is_rows=False)
             yield

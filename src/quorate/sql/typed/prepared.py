@@ -10,6 +10,7 @@ from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
+from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, TypedColumn
@@ -80,10 +81,12 @@ def parse(text: str) -> Parsed:
 class Prepared:
     """A compiled statement, and what turns its rows into the values of Python."""
 
-    def __init__(self, engine: apsw.Connection, parsed: Parsed, compiled: Compiled) -> None:
+    def __init__(self, engine: apsw.Connection, parsed: Parsed, compiled: Compiled, ids: IdUse | None = None) -> None:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
         self.order, self.pinned = compiled.order, compiled.pinned
+        self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
+        self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
         decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
 
@@ -140,9 +143,12 @@ class TypedSchema:
             if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
                 return one
         with in_zone(zone):
-            one = Prepared(engine, parsed, compile_tree(parsed.tree, self, types, values))
+            compiled = compile_tree(parsed.tree, self, types, values)
+        if parsed.explanation:
+            compiled = compiled.source or compiled
+        one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
         if self._length > _KEPT_LENGTH_MAX:
             self._statements, self._length = {}, 0
         self._statements[key] = [one, *variants[:_VARIANT_COUNT_MAX]]
-        self._length += len(one.statement.text) + 500
+        self._length += len((one.source or one).statement.text) + 500
         return one

@@ -99,11 +99,13 @@ def _select(select: nodes.Select, order: list[nodes.SortKey], scope: Scope) -> R
     after = f" WHERE {compile_filter(select.where, scope)}" if select.where else ""
     scope.windows, scope.sets = select.windows, {}
     columns = compile_items(select.items, scope)
+    selects_aggregate = scope.has_aggregate
     group = [_key(one, columns, scope, prefers_input=True) for term in select.group for one in _flattened(term)]
     after += " GROUP BY " * bool(group) + ", ".join(one.text for one in group)
     after += f" HAVING {scope.value(nodes.Operation('and', [select.having])).sql}" if select.having else ""
     keys = [_key(one.term, columns, scope) for one in order]
     distinct = [_key(one, columns, scope).value for one in select.distinct_on]
+    scope.has_aggregate |= select.having is not None
     _check_merged(group, columns * select.is_distinct, keys, scope)
     is_merged = bool(group) or scope.has_aggregate or scope.has_window
     for call, alias in scope.sets.items():
@@ -119,6 +121,9 @@ def _select(select: nodes.Select, order: list[nodes.SortKey], scope: Scope) -> R
         has_one_row=not origins or (scope.has_aggregate and not group),
         may_lock=not (is_merged or select.is_distinct),
     )
+    if scope.has_aggregate and not (group or selects_aggregate):  # SQLite merges rows only for one in the select list
+        rows = rows._replace(columns=[*columns, Value("count(*)", INT8)]).wrapped()
+        return rows._replace(columns=rows.columns[:-1])
     return _first_of_each(rows, distinct, keys, order, scope) if distinct else _sorted(rows, keys, order)
 
 

@@ -62,6 +62,8 @@ class Relation(NamedTuple):
     # The folded names of its primary key, and whether a typed connection has defined it.
     key: tuple[str, ...] = ()
     is_typed: bool = False
+    # The names of its exclusion constraints that are not deferrable.
+    exclusions: tuple[str, ...] = ()
 
     def relation(self, _name: str, /) -> None:
         """See `Relations`. The expressions in its own definition see no other table."""

@@ -22,7 +22,7 @@ MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
 _MARKED: Final = re.compile(f"{MARK}(\\d+){MARK}")
 _NUMBERED: Final = re.compile(f"{MARK}\\d+{MARK}|quorate_from_\\d+")
-_IS_VOLATILE: Final = re.compile(r"\b(?:random|pg_(?:random_uuid|clock_time|nextval|setval|advisory))\(").search
+_IS_VOLATILE: Final = re.compile(r"\b(?:random|pg_(?:random_uuid|clock_time|nextval|setval|advisory|sleep))\(").search
 
 
 def computed_once(query: str) -> str:

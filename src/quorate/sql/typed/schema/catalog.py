@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import old_type, relation_of
-from quorate.sql.typed.schema.index_texts import NULLS_PREFIX, null_target, term_indexes
+from quorate.sql.typed.schema.index_texts import HELPER, NULLS_PREFIX, null_target, term_indexes
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
     ConstraintDefinition,
@@ -93,6 +93,11 @@ class Catalog:
         tables = (read_table(one.sql)[0] for one in self.mentioning("deferrable", "table") if one.root_page)
         return any(one.is_deferrable and not one.is_deferred for table in tables for one in table.constraints)
 
+    @cached_property
+    def has_inserting_trigger(self) -> bool:
+        """Whether a trigger of the application may insert rows."""
+        return any(not HELPER.fullmatch(one.name) for one in self.mentioning("into", "trigger"))
+
     def mentioning(self, name: str, *kinds: str) -> list[SchemaEntry]:
         """Return the entries whose definition may contain a name."""
         text = folded(name) if name.isidentifier() else ""
@@ -126,6 +131,9 @@ class Catalog:
                 conflict_targets={one.name: listed(one.columns) for one in keys}
                 | {key: one[1] for key, one in nulls.items()},
                 null_targets=dict(nulls.values()),
+                exclusions=tuple(
+                    one.name for one in table.constraints if one.kind == "exclude" and not one.is_deferrable
+                ),
                 key=tuple(map(folded, table.primary_key)),
                 is_typed=table.is_typed,
             )

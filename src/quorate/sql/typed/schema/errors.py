@@ -10,11 +10,12 @@ import apsw
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import FITS
 from quorate.sql.typed.schema.index_texts import NULLS_PREFIX, WRONG_BOUNDS
-from quorate.sqlcore import with_code
+from quorate.sqlcore import ForeignKey, folded, with_code
 from quorate.sqlvalues import sql_error
 
 E = TypeVar("E", bound=BaseException)
 
+_BROKEN_REFERENCE: Final = "an insert, update or delete violates foreign key constraint"
 _OF_SQLITE: Final = re.compile(r"(UNIQUE|NOT NULL|CHECK|FOREIGN KEY) constraint failed(?:: )?(.*)", re.DOTALL)
 _OF_TRIGGER: Final = re.compile(r'\w+ key value violates (unique|exclusion) constraint "(.*)"', re.DOTALL)
 
@@ -32,7 +33,24 @@ def translated(error: E, catalog: Catalog) -> E | Exception:
     if not isinstance(error, apsw.ConstraintError | sqlite3.IntegrityError) or getattr(error, "sqlstate", None):
         return error
     code = getattr(error, "extendedresult", getattr(error, "sqlite_errorcode", apsw.SQLITE_CONSTRAINT))
-    return with_code(error_for(str(error), catalog), code)
+    named = _broken_reference(getattr(error, "_foreign_keys", []), catalog)
+    return with_code(named or error_for(str(error), catalog), code)
+
+
+def _broken_reference(keys: list[ForeignKey], catalog: Catalog) -> sqlite3.Error | None:
+    found = [
+        (table.name, one)
+        for key in keys
+        for table, one in catalog.referrers(key.parent)
+        if table.name == key.child and {*map(folded, one.columns)} == {folded(own.name) for own in key.child_columns}
+    ]
+    if not found:
+        return None
+    table, one = max(found, key=lambda pair: pair[1].is_valid)  # old rows may violate a key that is NOT VALID
+    detail = f'Key ({", ".join(one.columns)}) would not be present in table "{one.parent}".'
+    return violation(
+        "23503", f'{_BROKEN_REFERENCE} "{one.name}" on table "{table}"\nDETAIL:  {detail}', table, constraint=one.name
+    )
 
 
 def error_for(text: str, catalog: Catalog) -> sqlite3.Error:
@@ -44,7 +62,7 @@ def error_for(text: str, catalog: Catalog) -> sqlite3.Error:
         return violation("22000" if text == WRONG_BOUNDS else "23000", text)
     kind, detail = found.groups()
     if kind == "FOREIGN KEY":
-        return violation("23503", "an insert, update or delete violates foreign key constraint")
+        return violation("23503", _BROKEN_REFERENCE)
     if kind == "NOT NULL":
         table, _, column = detail.rpartition(".")
         text = f'null value in column "{column}" of relation "{table}" violates not-null constraint'

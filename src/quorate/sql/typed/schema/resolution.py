@@ -19,7 +19,8 @@ from quorate.sqlvalues import DYNAMIC, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(
-    r"pg_(?:now|statement_time|clock\w*|random\w*|nextval|currval|database_name|serial_sequence|setval|advisory)|random|randomblob"
+    r"pg_(?:now|statement_time|clock\w*|random\w*|nextval|currval|database_name|serial_sequence|setval|advisory"
+    r"|sleep|setting|set_config|search_configuration)|random|randomblob"
 )
 
 
