@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from quorate.api import SyncDatabase, SyncTransaction  # every program that connects needs these
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
@@ -53,7 +54,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         WrongType,
         transactional,
     )
-    from quorate.api import SyncDatabase, SyncEvent, SyncJob, SyncRun, SyncTransaction, current_step
+    from quorate.api import SyncEvent, SyncJob, SyncRun, current_step
     from quorate.api import connect_sync as connect
     from quorate.api import join_sync as join
     from quorate.api import move_keys_sync as move_keys
