@@ -21,7 +21,6 @@ class Result(unittest.TextTestResult):
 def leave_out_refused_types():
     """The tests of `postgres_tests` share tables. Make their columns of ranges and hstore text, so that they exist."""
     from django.contrib.postgres import fields, operations
-    from postgres_tests import PostgreSQLTestCase
 
     for field in (
         fields.HStoreField,
@@ -32,7 +31,6 @@ def leave_out_refused_types():
         field.db_type = lambda *_, **__: "text"
     fields.RangeField.get_prep_value = lambda _, value: value and str(value)
     operations.HStoreExtension.database_forwards = operations.CITextExtension.database_forwards = lambda *_: None
-    PostgreSQLTestCase.default_text_search_config = "pg_catalog.english"  # it would ask with SHOW
 
 
 class Runner(DiscoverRunner):

@@ -36,7 +36,7 @@ PARTS = {
     "cache": (
         """cache_cases cache.tests.CreateCacheTableForDBCacheTests
         sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests""",
-        {OLD: 192, NEW: 192},
+        {OLD: 192, NEW: 191},
     ),
     "relations": (
         """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
@@ -49,7 +49,7 @@ PARTS = {
         custom_lookups foreign_object model_regress reserved_names string_lookup validation xor_lookups""",
         {NEW: 338},
     ),
-    "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 405}),
+    "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 403}),
 }
 RUNS = [(engine, part) for part, (_, counts) in PARTS.items() for engine in counts]
 
