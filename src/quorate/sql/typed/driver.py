@@ -148,10 +148,10 @@ class TypedDriver:
         if isinstance(error, apsw.SQLError) and (found := _UNKNOWN_NAME.fullmatch(str(error))):
             return sql_error("42883" if found[1] == "function" else "42704", f"{found[1]} {found[2]} does not exist")
         schema = self._known() or self._own
-        found = translated(error, schema.catalog if schema else Catalog([]))
-        if self._own and getattr(found, "sqlstate", "") == "23503" and not getattr(found, "constraint_name", ""):
+        result = translated(error, schema.catalog if schema else Catalog([]))
+        if self._own and getattr(result, "sqlstate", "") == "23503" and not getattr(result, "constraint_name", ""):
             return translated(error, self._own.catalog)  # the failed commit has taken its definition back
-        return found
+        return result
 
     # -- statements --------
 
