@@ -220,10 +220,13 @@ def exports(path: Path) -> list[str] | None:
 
 @pytest.mark.parametrize("package", sorted(p.parent for p in SOURCE.glob("*/__init__.py")), ids=lambda p: p.name)
 def test_each_package_says_what_is_public(package: Path) -> None:
-    """`__all__` exists, is free of repetition and not endless."""
+    """A supported package has an `__all__`; an internal one offers what it imports. Neither list is endless."""
     names = exports(package / "__init__.py")
+    if names is None:
+        assert f"`quorate.{package.name}`" not in (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+        imports = [node for node in tree_of(package / "__init__.py").body if isinstance(node, ast.ImportFrom)]
+        names = [alias.asname or alias.name for node in imports for alias in node.names]
 
-    assert names is not None, "a package has an explicit __all__"
     assert len(names) == len(set(names))
     assert len(names) <= PUBLIC_NAMES_MAX
 

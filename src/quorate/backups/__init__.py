@@ -8,18 +8,3 @@ from quorate.backups.restore import embedded_config, local_configs, rehearse, re
 from quorate.backups.stopped import back_up_stopped
 from quorate.backups.table_search import TableSearch
 from quorate.backups.timeline import Timeline
-
-__all__ = [
-    "Archiver",
-    "Progress",
-    "Repository",
-    "TableSearch",
-    "Timeline",
-    "back_up_stopped",
-    "embedded_config",
-    "local_configs",
-    "open_objects",
-    "rehearse",
-    "restore",
-    "serving",
-]

@@ -1,4 +1,1 @@
 """The collections of Redis as they are stored, whole or in pages. Nodes change them, and change feeds read them."""
-
-__all__: list[str] = []
-"""Each module is imported by its own name."""

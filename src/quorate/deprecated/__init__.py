@@ -2,6 +2,3 @@
 
 These modules implement them on top of any layer. `kernel/deprecation.py` loads one when a program first uses it.
 """
-
-__all__: list[str] = []
-"""Each module is imported by its own name."""

@@ -2,5 +2,3 @@
 
 from quorate.doors.http import HttpConfig, HttpServer
 from quorate.doors.resp import RespConfig, RespServer
-
-__all__ = ["HttpConfig", "HttpServer", "RespConfig", "RespServer"]

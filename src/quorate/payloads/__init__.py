@@ -5,15 +5,3 @@ from quorate.payloads.reader import decode, decode_for_display
 from quorate.payloads.shapes import UNKNOWN, Shape, shape_of
 from quorate.payloads.unknown_fields import UnknownFields
 from quorate.payloads.writer import PAYLOAD_BYTES_MAX, encode
-
-__all__ = [
-    "PAYLOAD_BYTES_MAX",
-    "UNKNOWN",
-    "Shape",
-    "UnknownFields",
-    "check_type",
-    "decode",
-    "decode_for_display",
-    "encode",
-    "shape_of",
-]

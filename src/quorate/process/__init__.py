@@ -1,4 +1,1 @@
 """A node as a process of the operating system: its files, its start, its signals and its end."""
-
-__all__: list[str] = []
-"""Each module is imported by its own name."""

@@ -10,27 +10,3 @@ from quorate.sqlvalues.forms import FORMS, Converter, form_of, same
 from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, configuration_named
 from quorate.sqlvalues.signatures import SIGNATURES, Signature
 from quorate.sqlvalues.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, UNKNOWN, SqlType, sql_error
-
-__all__ = [
-    "BOOL",
-    "DEFAULT_CONFIGURATION",
-    "DYNAMIC",
-    "FLOAT8",
-    "FORMS",
-    "INT4",
-    "INT8",
-    "SIGNATURES",
-    "TEXT",
-    "UNKNOWN",
-    "Converter",
-    "Signature",
-    "SqlType",
-    "configuration_named",
-    "converter",
-    "enum_collation",
-    "form_of",
-    "labels_of",
-    "same",
-    "sql_error",
-    "supply_collation",
-]

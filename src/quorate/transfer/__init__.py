@@ -4,16 +4,3 @@ from quorate.transfer.commands import Secrets, Target, new_report, run_export, r
 from quorate.transfer.pieces import Options
 from quorate.transfer.renaming import Selection, copy_renamed, require_unused
 from quorate.transfer.report import Report
-
-__all__ = [
-    "Options",
-    "Report",
-    "Secrets",
-    "Selection",
-    "Target",
-    "copy_renamed",
-    "new_report",
-    "require_unused",
-    "run_export",
-    "run_import",
-]

@@ -10,19 +10,3 @@ from quorate.check.linear.queues import judge_fifo_queue
 from quorate.check.linear.race import race
 from quorate.check.linear.registers import judge_register
 from quorate.check.linear.stream import Stream, check_stream
-
-__all__ = [
-    "Outcome",
-    "Problem",
-    "Stream",
-    "brute_force",
-    "check",
-    "check_stream",
-    "judge_append_register",
-    "judge_fifo_queue",
-    "judge_register",
-    "judge_set",
-    "race",
-    "search_depth",
-    "search_frontier",
-]

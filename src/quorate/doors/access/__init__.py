@@ -3,5 +3,3 @@
 from quorate.doors.access.passwords import hash_password
 from quorate.doors.access.trail import Trail, verify_trail
 from quorate.doors.access.users import Login, Table, Users, configured_users
-
-__all__ = ["Login", "Table", "Trail", "Users", "configured_users", "hash_password", "verify_trail"]

@@ -6,5 +6,3 @@ sending them to the state machine (`store/etcd`).
 
 from quorate.doors.etcd.replica import Replica
 from quorate.doors.etcd.server import EtcdServer
-
-__all__ = ["EtcdServer", "Replica"]

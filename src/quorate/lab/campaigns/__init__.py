@@ -7,20 +7,3 @@ from quorate.lab.campaigns.fleet import Fleet
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
 from quorate.lab.campaigns.runner import run_campaign
 from quorate.lab.campaigns.shrink import schedule_lines
-
-__all__ = [
-    "UNORDERED_DESIGNS",
-    "CampaignDisplay",
-    "CampaignOptions",
-    "Fleet",
-    "Level",
-    "Outcome",
-    "SimCluster",
-    "SimOptions",
-    "check_design",
-    "print_failure",
-    "print_result",
-    "run_campaign",
-    "run_one",
-    "schedule_lines",
-]

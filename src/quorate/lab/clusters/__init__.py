@@ -4,16 +4,3 @@ from quorate.lab.clusters.commit import commit_cluster
 from quorate.lab.clusters.liars import LIES, Liar, Lie, choose_liars
 from quorate.lab.clusters.ordered import OrderedCluster, OrderedNode
 from quorate.lab.clusters.registers import Change, Registers, Reply
-
-__all__ = [
-    "LIES",
-    "Change",
-    "Liar",
-    "Lie",
-    "OrderedCluster",
-    "OrderedNode",
-    "Registers",
-    "Reply",
-    "choose_liars",
-    "commit_cluster",
-]

@@ -4,10 +4,3 @@ from quorate.lab.elections.display import print_elections
 from quorate.lab.elections.experiment import ElectionOptions
 from quorate.lab.elections.real import compare_elections_really
 from quorate.lab.elections.simulated import compare_elections
-
-__all__ = [
-    "ElectionOptions",
-    "compare_elections",
-    "compare_elections_really",
-    "print_elections",
-]

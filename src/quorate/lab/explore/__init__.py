@@ -38,15 +38,3 @@ SYSTEMS = (
     commitment,
 )
 """The modules that define the systems."""
-
-__all__ = [
-    "SYSTEMS",
-    "ExploreOptions",
-    "Workers",
-    "draw_commands",
-    "filled",
-    "list_systems",
-    "make_explorable",
-    "replay_transcript",
-    "run_exploration",
-]

@@ -2,17 +2,3 @@
 
 from quorate.lab.histories.checkers import JUDGES, LEVEL_DEFAULT, LEVEL_MODELS, JudgeOptions, judge_named
 from quorate.lab.histories.files import judge_file, judge_stream, read_history, read_order, read_value, write_history
-
-__all__ = [
-    "JUDGES",
-    "LEVEL_DEFAULT",
-    "LEVEL_MODELS",
-    "JudgeOptions",
-    "judge_file",
-    "judge_named",
-    "judge_stream",
-    "read_history",
-    "read_order",
-    "read_value",
-    "write_history",
-]

@@ -2,5 +2,3 @@
 
 from quorate.lab.hunts.guide import print_exhibits, show_exhibit
 from quorate.lab.hunts.measurement import MeasureOptions, measure_exhibits
-
-__all__ = ["MeasureOptions", "measure_exhibits", "print_exhibits", "show_exhibit"]

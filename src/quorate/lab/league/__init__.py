@@ -2,5 +2,3 @@
 
 from quorate.lab.league.entrants import ENTRANTS
 from quorate.lab.league.matches import run_league
-
-__all__ = ["ENTRANTS", "run_league"]

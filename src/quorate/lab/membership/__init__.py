@@ -6,15 +6,3 @@ from quorate.lab.membership.jobs import compare_detectors_on, compare_sizes_on
 from quorate.lab.membership.links import large_world
 from quorate.lab.membership.options import MembershipOptions
 from quorate.lab.membership.plot import detectors_svg, membership_svg
-
-__all__ = [
-    "DetectorOptions",
-    "MembershipOptions",
-    "compare_detectors_on",
-    "compare_sizes_on",
-    "detectors_svg",
-    "large_world",
-    "membership_svg",
-    "print_detectors",
-    "print_membership",
-]

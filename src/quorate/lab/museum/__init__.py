@@ -44,12 +44,3 @@ WINGS = (
     byzantine,
 )
 """The modules that hold the bugs, in the order of the list."""
-
-__all__ = [
-    "BUGS",
-    "WINGS",
-    "WITHOUT_EPOCHS",
-    "Bug",
-    "bug_named",
-    "planted",
-]

@@ -129,6 +129,3 @@ def _function(name: str) -> Any:
     if name not in DEMONSTRATIONS:
         raise UsageError(f"the demonstration must be one of {', '.join(DEMONSTRATIONS)}, got {name!r}")
     return pkgutil.resolve_name(f"{__name__}.{DEMONSTRATIONS[name][0]}")
-
-
-__all__ = ["DEMONSTRATIONS", "demonstrate", "source_of"]

@@ -7,18 +7,3 @@ from quorate.lab.systems.external_system import AttachedSystem
 from quorate.lab.systems.quorate import QuorateSystem
 from quorate.lab.systems.redis import RedisSystem
 from quorate.lab.systems.registry import SYSTEM_NAMES, make_system
-
-__all__ = [
-    "SIGNALS",
-    "SYSTEM_NAMES",
-    "AttachedSystem",
-    "Children",
-    "Client",
-    "EtcdSystem",
-    "Leadership",
-    "QuorateSystem",
-    "RedisSystem",
-    "Signal",
-    "System",
-    "make_system",
-]

@@ -3,5 +3,3 @@
 from quorate.lab.tour.page import render_page
 from quorate.lab.tour.terminal import print_contents, walk
 from quorate.lab.tour.topics import Runner, select
-
-__all__ = ["Runner", "print_contents", "render_page", "select", "walk"]

@@ -3,5 +3,3 @@
 from quorate.lab.trials.faults import FAULT_NAMES, PlannedFault, plan_faults
 from quorate.lab.trials.options import TrialOptions, TrialResult
 from quorate.lab.trials.trial import run_trial
-
-__all__ = ["FAULT_NAMES", "PlannedFault", "TrialOptions", "TrialResult", "plan_faults", "run_trial"]

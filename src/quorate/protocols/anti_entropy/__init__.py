@@ -25,31 +25,3 @@ from quorate.protocols.anti_entropy.messages import (
     Sums,
 )
 from quorate.protocols.anti_entropy.outputs import Agreed, Divergent
-
-__all__ = [
-    "MESSAGES",
-    "Agreed",
-    "Answer",
-    "AntiEntropy",
-    "AntiEntropyConfig",
-    "AntiEntropyMessage",
-    "Ask",
-    "Changed",
-    "CompareAll",
-    "Decline",
-    "Divergent",
-    "Exchange",
-    "Index",
-    "Interval",
-    "Listing",
-    "Names",
-    "PeerDown",
-    "PeerUp",
-    "Reshape",
-    "SharedRange",
-    "Sums",
-    "Tick",
-    "Work",
-    "digest_of",
-    "pieces",
-]

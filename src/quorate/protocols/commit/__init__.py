@@ -9,18 +9,3 @@ from quorate.protocols.commit.two_phase import TIMEOUT, CommitConfig, TwoPhase
 def protocols() -> dict[str, type[TwoPhase]]:
     """Return the machines by name."""
     return {"2pc": TwoPhase, "2pc-replicated": ReplicatedTwoPhase, "3pc": ThreePhase}
-
-
-__all__ = [
-    "TIMEOUT",
-    "Begin",
-    "Blocked",
-    "CommitConfig",
-    "Decided",
-    "Entered",
-    "Refuse",
-    "ReplicatedTwoPhase",
-    "ThreePhase",
-    "TwoPhase",
-    "protocols",
-]

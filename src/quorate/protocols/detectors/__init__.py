@@ -12,19 +12,3 @@ from quorate.protocols.detectors.heartbeats import (
     Trusted,
 )
 from quorate.protocols.detectors.phi import ExponentialPhi, NormalPhi
-
-__all__ = [
-    "MESSAGES",
-    "TRANSITIONS",
-    "ChenDetector",
-    "Detector",
-    "ExponentialPhi",
-    "Heartbeat",
-    "Heartbeats",
-    "HeartbeatsConfig",
-    "Intervals",
-    "NormalPhi",
-    "Suspected",
-    "TimeoutDetector",
-    "Trusted",
-]

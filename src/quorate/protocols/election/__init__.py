@@ -13,25 +13,3 @@ from quorate.protocols.election.elector import (
 )
 from quorate.protocols.election.ring import RING_MESSAGES, Circulate, CirculateResult, Elected, Ring
 from quorate.protocols.election.tokens import FencedResource, Token
-
-__all__ = [
-    "BULLY_MESSAGES",
-    "RING_MESSAGES",
-    "TRANSITIONS",
-    "Answer",
-    "Bully",
-    "Circulate",
-    "CirculateResult",
-    "Elected",
-    "Election",
-    "ElectionConfig",
-    "Elector",
-    "FencedResource",
-    "Lead",
-    "LeadResult",
-    "LeaderChanged",
-    "Promised",
-    "Ring",
-    "Token",
-    "leaders",
-]

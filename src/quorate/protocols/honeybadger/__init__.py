@@ -14,5 +14,3 @@ from quorate.protocols.honeybadger.agreement import FIXED_COINS, Agreement
 from quorate.protocols.honeybadger.broadcast import Broadcast
 from quorate.protocols.honeybadger.core import HoneyBadger
 from quorate.protocols.honeybadger.messages import Aux, Coin, Conf, Estimate, Vote
-
-__all__ = ["FIXED_COINS", "Agreement", "Aux", "Broadcast", "Coin", "Conf", "Estimate", "HoneyBadger", "Vote"]

@@ -11,5 +11,3 @@ Limits      One process, in memory. The store does not use it: see `protocols.tr
 
 from quorate.protocols.locking.scheduler import LEVELS, Report, Scheduler, Step, parse_schedule
 from quorate.protocols.locking.table import LockTable
-
-__all__ = ["LEVELS", "LockTable", "Report", "Scheduler", "Step", "parse_schedule"]

@@ -2,5 +2,3 @@
 
 from quorate.protocols.multi_leader.core import MultiLeader, own_topology
 from quorate.protocols.multi_leader.messages import Changes, Have
-
-__all__ = ["Changes", "Have", "MultiLeader", "own_topology"]

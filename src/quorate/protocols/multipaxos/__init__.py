@@ -2,5 +2,3 @@
 
 from quorate.protocols.multipaxos.acceptor import ELECTION, SILENCE
 from quorate.protocols.multipaxos.core import HEARTBEAT, MultiPaxos
-
-__all__ = ["ELECTION", "HEARTBEAT", "SILENCE", "MultiPaxos"]

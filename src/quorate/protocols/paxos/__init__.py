@@ -2,5 +2,3 @@
 
 from quorate.protocols.paxos.core import RETRY, Decide, Decided, Paxos
 from quorate.protocols.paxos.messages import MESSAGES, Acceptor, PaxosMessage
-
-__all__ = ["MESSAGES", "RETRY", "Acceptor", "Decide", "Decided", "Paxos", "PaxosMessage"]

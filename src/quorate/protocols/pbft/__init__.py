@@ -13,5 +13,3 @@ Deviations  See docs/protocols/pbft.md.
 
 from quorate.protocols.pbft.core import PBFT
 from quorate.protocols.pbft.messages import NewView, Prepare, PrePrepare, ViewChange
-
-__all__ = ["PBFT", "NewView", "PrePrepare", "Prepare", "ViewChange"]

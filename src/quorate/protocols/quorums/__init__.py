@@ -5,5 +5,3 @@ Source      Ongaro & Ousterhout 2014, §5.3 (majorities) and thesis §4.3 (joint
 
 from quorate.protocols.quorums.joint import JointQuorum
 from quorate.protocols.quorums.majority import MajorityQuorum, Vote
-
-__all__ = ["JointQuorum", "MajorityQuorum", "Vote"]

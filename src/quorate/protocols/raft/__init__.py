@@ -19,36 +19,3 @@ from quorate.protocols.raft.messages import (
 from quorate.protocols.raft.progress import Probe, Progress, Replicate, Snapshotting
 from quorate.protocols.raft.records import RECORDS, Append, HardState, RaftRecord
 from quorate.protocols.raft.roles import TRANSITIONS, Candidate, Follower, Leader, PreCandidate, Role
-
-__all__ = [
-    "MESSAGES",
-    "RECORDS",
-    "TRANSITIONS",
-    "Append",
-    "AppendEntries",
-    "AppendResult",
-    "Candidate",
-    "ClusterHistory",
-    "Follower",
-    "HardState",
-    "Leader",
-    "PreCandidate",
-    "Probe",
-    "Progress",
-    "Raft",
-    "RaftConfig",
-    "RaftLog",
-    "RaftMessage",
-    "RaftRecord",
-    "ReadIndexRequest",
-    "ReadIndexResponse",
-    "Rejoined",
-    "Replicate",
-    "RequestVote",
-    "Role",
-    "Shared",
-    "Snapshotting",
-    "TimeoutNow",
-    "VoteResult",
-    "check_cluster",
-]

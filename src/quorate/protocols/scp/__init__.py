@@ -3,5 +3,3 @@
 from quorate.protocols.scp.core import BALLOT, NOMINATION, SCP
 from quorate.protocols.scp.messages import Stated
 from quorate.protocols.scp.trust import SearchTooLarge, Trust, TrustSearch
-
-__all__ = ["BALLOT", "NOMINATION", "SCP", "SearchTooLarge", "Stated", "Trust", "TrustSearch"]

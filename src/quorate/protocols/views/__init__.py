@@ -20,5 +20,3 @@ Source      Alsberg & Day 1976; Liskov et al. 1991 (witnesses); Lin et al. 2008 
 from quorate.protocols.views.chain_reads import CRAQ, Chain
 from quorate.protocols.views.messages import Version, VersionQuery
 from quorate.protocols.views.primary_backup import PrimaryBackup
-
-__all__ = ["CRAQ", "Chain", "PrimaryBackup", "Version", "VersionQuery"]

@@ -3,5 +3,3 @@
 from quorate.server.healing.healer import Healer
 from quorate.server.healing.petition import petition
 from quorate.server.healing.replacements import Replacements
-
-__all__ = ["Healer", "Replacements", "petition"]

@@ -8,21 +8,3 @@ from quorate.server.routing.routes import EMBEDDED, Route, RoutingRecord, read_r
 from quorate.server.routing.start_check import check_routes
 from quorate.server.routing.stored_keys import StoredKeys, parts_of
 from quorate.server.routing.without_scripts import without_scripts
-
-__all__ = [
-    "EMBEDDED",
-    "Chooser",
-    "Gate",
-    "Route",
-    "RouteAgreement",
-    "Router",
-    "RoutingRecord",
-    "StoredKeys",
-    "check_routes",
-    "join_lanes",
-    "parts_of",
-    "read_record",
-    "routes_of",
-    "without_scripts",
-    "write_record",
-]

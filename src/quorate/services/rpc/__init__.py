@@ -5,5 +5,3 @@ from quorate.services.rpc.interface import Interface, RemoteError
 from quorate.services.rpc.protection import NO_KEY, PortKey, Protection
 from quorate.services.rpc.server import RPCServer
 from quorate.services.rpc.wire import Call, EnvClock
-
-__all__ = ["NO_KEY", "Call", "Channels", "EnvClock", "Interface", "PortKey", "Protection", "RPCServer", "RemoteError"]

@@ -6,5 +6,3 @@ Every replacement checks which host's program runs at this moment, and calls the
 from quorate.sim.foreign.patches import patched
 from quorate.sim.foreign.scripts import run_script
 from quorate.sim.foreign.serial import serial_hashes
-
-__all__ = ["patched", "run_script", "serial_hashes"]

@@ -2,5 +2,3 @@
 
 from quorate.sim.postgres.installation import Schema
 from quorate.sim.postgres.server import Postgres
-
-__all__ = ["Postgres", "Schema"]

@@ -5,5 +5,3 @@ from quorate.sql.databases.connection import Database
 from quorate.sql.databases.opening import Source, drop, names, open_
 
 open = open_  # noqa: A001
-
-__all__ = ["Database", "Location", "Source", "drop", "names", "open", "parse_url", "shared_client"]

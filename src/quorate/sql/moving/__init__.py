@@ -2,5 +2,3 @@
 
 from quorate.sql.moving.exports import export_postgresql
 from quorate.sql.moving.imports import import_postgresql
-
-__all__ = ["export_postgresql", "import_postgresql"]

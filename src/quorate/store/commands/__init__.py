@@ -11,17 +11,5 @@ from quorate.store.commands.flush import spares_services, sparing_services
 from quorate.store.commands.tenures import tenure_state
 from quorate.store.commands.transactions import stored_keys
 
-__all__ = [
-    "BigNumber",
-    "VerbatimText",
-    "Where",
-    "integer",
-    "spares_services",
-    "sparing_services",
-    "stored_keys",
-    "tenure_state",
-    "transaction_body",
-]
-
 for _module in iter_modules(__path__):
     import_module(f"{__name__}.{_module.name}")

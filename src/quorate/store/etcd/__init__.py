@@ -13,25 +13,3 @@ from quorate.store.etcd.errors import AGAIN, Code, EtcdError
 from quorate.store.etcd.history import History, Span, span_of
 from quorate.store.etcd.keys import EACH_COUNT_MAX, check_request, operations_of
 from quorate.store.etcd.leases import all_leases
-
-__all__ = [
-    "AGAIN",
-    "CLIENT_URL",
-    "EACH_COUNT_MAX",
-    "METHODS",
-    "Code",
-    "Credentials",
-    "EtcdError",
-    "History",
-    "Rights",
-    "Span",
-    "accounts_of",
-    "all_leases",
-    "check_request",
-    "command_of",
-    "execute",
-    "messages",
-    "operations_of",
-    "rights_of",
-    "span_of",
-]

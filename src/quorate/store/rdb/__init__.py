@@ -20,30 +20,3 @@ from quorate.store.rdb.elements import (
 )
 from quorate.store.rdb.file_reader import FileReader, StoredKey
 from quorate.store.rdb.writer import END, HEADER, TYPES, Encoder, encode_key, encode_length, encode_string
-
-__all__ = [
-    "ELEMENT_TYPES",
-    "END",
-    "HEADER",
-    "TYPES",
-    "BadFormat",
-    "ConsumerRecord",
-    "Encoder",
-    "EntryRecord",
-    "FileReader",
-    "GroupRecord",
-    "IdsRecord",
-    "Kind",
-    "PendingRecord",
-    "StoredKey",
-    "Unsupported",
-    "crc64",
-    "decode_elements",
-    "element_bytes",
-    "encode_key",
-    "encode_length",
-    "encode_string",
-    "hyperloglog",
-    "member_key",
-    "rank_key",
-]

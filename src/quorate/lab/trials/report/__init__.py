@@ -1,5 +1,3 @@
 """The report: one HTML file that works offline."""
 
 from quorate.lab.trials.report.page import write_report
-
-__all__ = ["write_report"]

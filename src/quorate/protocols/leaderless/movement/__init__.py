@@ -2,5 +2,3 @@
 
 from quorate.protocols.leaderless.movement.stages import Movement
 from quorate.protocols.leaderless.movement.streams import Streams
-
-__all__ = ["Movement", "Streams"]
