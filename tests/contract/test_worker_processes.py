@@ -155,6 +155,7 @@ def test_hung_functions_fail_with_their_stacks_after_the_others_have_finished(st
         [
             ("brief", "ctypes.PyDLL(None).sleep(600)", "kept the GIL beyond its timeout.* in run"),
             ("patient", "spin()", "kept the GIL until its lease ran out.* in match.* in spin"),
+            ("plain", "spin()", "kept the GIL until its lease ran out.* in spin"),
             ("blocking", "hang()", "blocked the event loop beyond its timeout.* in hang.* in block"),
         ],
         quick_count=1,

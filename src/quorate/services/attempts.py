@@ -42,7 +42,7 @@ class WorkAttempt:
     ends_at = cancelled_at = math.inf
     # Where it hung, to be appended to its error. An overseer sets it before it cancels `waits`.
     hang = ""
-    # If it has a time limit: the key for its error in case it freezes the process, and the lease of its work.
+    # Of a job or a step: the key for its error in case it freezes the process, and the lease of its work.
     hang_key = b""
     held: Held | None = None
     is_open = False

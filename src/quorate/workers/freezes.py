@@ -1,7 +1,7 @@
 """Finds the attempt that has frozen a worker process, because it keeps the GIL or blocks the event loop.
 
 Such a process cannot report anything. So it keeps a board in shared memory: two counters, which a thread and the event
-loop raise, and for each thread the attempt with a time limit that it runs. When the counters stand still, the
+loop raise, and for each thread the job or step that it runs. When the counters stand still, the
 supervisor waits until the responsible attempt is overdue or about to lose its lease. Then it sends a signal, on which
 `faulthandler` appends all stacks to the board and ends the process. The error goes into the attempt's `hang_key`, where
 the queue or the workflow finds it in place of an unexplained crash.
@@ -137,7 +137,8 @@ class BoardReader:
                 waiting = {one for one in known if usage[one][1] - first[one][1] > count}
                 busy = [one for one in known - waiting if usage[one][0] - first[one][0] > count]
                 rows = [row for row in rows if row.native_id not in waiting and busy in ([], [row.native_id])]
-                is_certain = bool(busy)
+                if not (is_certain := bool(busy)):
+                    rows = [row for row in rows if time.monotonic() > row.hangs_at]
             if len(rows) == 1:
                 now = time.monotonic()
                 is_losing = is_certain and may_lose_lease and now > rows[0].lease_ends_at - _LEASE_MARGIN_S

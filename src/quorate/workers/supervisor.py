@@ -268,7 +268,7 @@ class _Supervisor:
         with theirs, contextlib.closing(writer), contextlib.closing(BoardReader()) as board:
             options = msgspec.structs.replace(self._options, mark=new_process_mark(), hangs=self._unstored_hangs)
             self._unstored_hangs, passed = {}, (theirs.fileno(), board.descriptor)
-            args = ("-m", "quorate.workers.worker_process", *map(str, passed), msgspec.json.encode(options))
+            args = ("-m", "quorate.workers.worker_process", *map(str, passed), msgspec.json.encode(options).decode())
             try:
                 # With -P, the files of the app cannot hide modules that are imported before it.
                 process = await asyncio.create_subprocess_exec(

@@ -485,10 +485,11 @@ class _Shift:
         calls = job._calls = ExecutorCalls(self._loop, job, self._worker.timeout_s)
         if not self._worker._is_overseen:
             calls.overseer = None
+        elif calls.overseer is not None:
+            calls.hang_key, calls.held = messages.hang_key(self._queue.key, b"%d" % job.id), self._held
         if (timeout_s := self._worker.timeout_s) is None:
             async with calls:
                 return await self._worker.handler(job)
-        calls.hang_key, calls.held = messages.hang_key(self._queue.key, b"%d" % job.id), self._held
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
         job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
