@@ -16,7 +16,9 @@ COUNT = 200_000
 
 
 def observe(library, server, address):
-    command = [python_for(library), HERE / "backlogs.py", library, f"redis://{address}/0", str(COUNT)]
+    # Redis extends no timeouts, and BullMQ's longest script may take it 5 s on a busy machine.
+    options = "?socket_timeout=900" if (library, server) == ("bullmq", "Redis") else ""
+    command = [python_for(library), HERE / "backlogs.py", library, f"redis://{address}/0{options}", str(COUNT)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=1_200, check=False)
     assert done.returncode == 0, done.stderr
     print(f"\n{library} on {server}: {done.stderr.strip()}")

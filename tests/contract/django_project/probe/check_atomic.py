@@ -104,7 +104,7 @@ def alone(function):
         except IntegrityError:
             return "caught"
         finally:
-            time.sleep(0.1)  # the next one gets the lock before this one commits
+            time.sleep(0.3)  # the next one gets the lock before this one commits
 
     return call
 
@@ -219,7 +219,7 @@ class Atomic(TransactionTestCase):
 
     def test_the_lock_of_an_outer_decorator_protects_rows_and_it_catches_deferred_errors(self):
         results = [count_on.enqueue(parent_id) for parent_id in (0, 0, -1, 0)]
-        with working():
+        with options(CONCURRENCY=4), working():
             assert [finished(one).return_value for one in results] == [None, None, "caught", None]
         assert values() == [0, 1, 2]
 
