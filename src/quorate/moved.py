@@ -62,7 +62,7 @@ class OldPaths:
         return ModuleSpec(name, self) if name.startswith("quorate.") and _new_path(name) else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Let the interpreter create a placeholder."""
+        """Return None, so that the interpreter creates a placeholder."""
 
     def exec_module(self, module: ModuleType) -> None:
         """Replace the placeholder."""

@@ -32,6 +32,7 @@ def test_a_package_keeps_the_names_that_have_left_it():
 
 def test_old_pickles_load():
     assert pickle.loads(b"cquorate.store.reply\nReplyError\n(VERR\nVno\ntR.") == ReplyError("ERR", "no")
+    assert pickle.loads(b"cquorate.store.commands.transactions\nHold\n(C\x01aI7\ntR.").epoch == 7
     assert pickle.loads(b"cquorate.store.command\nCommand\n(I0\n]tR.") == Command(0, [])
 
 

@@ -23,7 +23,7 @@ from quorate.kernel.errors import QuorateError, Stopped
 from quorate.process.backup_process import next_message, send_message
 from quorate.runtime import real_env
 from quorate.runtime.encryption import KeyRing
-from quorate.server import Backups, reply_in
+from quorate.server import Backups, backup_relay
 
 _FAILING_S_MAX: Final = 20
 _TEST_RETRY_S: Final = 600
@@ -55,7 +55,7 @@ class _Keeper:
         """See `Relay`."""
         answer = self._waiting[token := next(self._tokens)] = asyncio.get_running_loop().create_future()
         send_message(self._writer, "ask", token, node, args, timeout_s)
-        return reply_in(*await answer)
+        return backup_relay.reply_in(*await answer)
 
     def _say(self, line: str) -> None:
         send_message(self._writer, "say", line)

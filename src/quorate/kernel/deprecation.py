@@ -26,6 +26,9 @@ def warn_deprecated(old: str, new: str) -> None:
 
 def keep_old_names(package: str) -> None:
     """Give a package its old names, and its classes their old members. Call it at the end of the `__init__`."""
+    for inner in MOVED_NAMES:
+        if inner.startswith(f"{package}."):  # the package has imported it
+            keep_old_names(inner)
     module = sys.modules[package]
     found = vars(module)
     for path, (kind, target, replacement) in OLD_MEMBERS.get(package, {}).items():
@@ -46,8 +49,8 @@ def keep_old_names(package: str) -> None:
             warn_deprecated(f"{package}.{name}", replacement or "quorate." + target.replace(":", ".").rstrip("."))
         return _Target(target).__wrapped__
 
-    # Programs that import * get the old names as they did.
-    found.update(__getattr__=load, __all__=[*found["__all__"], *names])
+    found["__getattr__"] = load
+    found.get("__all__", []).extend(names)  # programs that import * get the old names as they did
 
 
 def _is_import_machinery(frame: FrameType) -> bool:

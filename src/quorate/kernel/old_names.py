@@ -72,6 +72,11 @@ MOVED_NAMES: Final = {
         **_moved("workers.skipping", "SkippingDatabase SyncSkippingDatabase open_skipping open_skipping_sync"),
         **_moved("workers.supervisor", "WorkerOptions run_workers"),
     },
+    "quorate.store.backend": _moved("common.backend", "Backend KeyspaceInfo PeerInfo keyspace_reply"),
+    "quorate.store.command": _moved("common.commands", "needs_format"),
+    "quorate.store.commands.stream_arguments": _moved("common.stream_reads", "StreamRead read_keys stream_read"),
+    "quorate.store.commands.transactions": _moved("common.commands", "Hold transaction transaction_body"),
+    "quorate.sql.alchemy.asynchronous": _moved("sql.alchemy.dialect", "AsyncDialect"),
 }
 """The same for names that work without a warning."""
 

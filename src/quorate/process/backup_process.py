@@ -21,7 +21,7 @@ from msgspec.msgpack import decode, encode
 from quorate.kernel import seconds
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime.encryption import KeyRing
-from quorate.server import BackupDuty, Backups, Node, outcome_of
+from quorate.server import BackupDuty, Backups, Node, backup_relay
 from quorate.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
@@ -137,7 +137,7 @@ async def _serve(node: Node, duty: BackupDuty, reader: asyncio.StreamReader, wri
     """Answer the child until it wants to be started again. Raise Stopped if it has failed."""
 
     async def ask(token: int, *args: Any) -> None:
-        send_message(writer, token, *await outcome_of(node.backup_relay.ask(*args)))
+        send_message(writer, token, *await backup_relay.outcome_of(node.backup_relay.ask(*args)))
 
     while True:
         try:

@@ -1,7 +1,7 @@
 """A complete member of a cluster: configuration, node, Redis and HTTP ports. Runs on a real or simulated `Env`."""
 
+from quorate.server import backup_relay
 from quorate.server.backup_duty import BackupDuty
-from quorate.server.backup_relay import outcome_of, reply_in
 from quorate.server.config import (
     AUDIT_GROUP,
     RELOADABLE,

@@ -1,6 +1,6 @@
 """SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
-from quorate.common import sql_errors as errors  # noqa: F401  (the module was here in earlier releases)
+from quorate.common import sql_errors as errors  # the module was here in earlier releases
 from quorate.common.sql_errors import (
     CommitUnknown,
     DatabaseError,

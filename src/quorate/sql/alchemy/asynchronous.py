@@ -8,6 +8,7 @@ from typing import Any
 from sqlalchemy import URL, AdaptedConnection, AsyncAdaptedQueuePool, Pool
 from sqlalchemy.util import await_only
 
+from quorate.kernel.deprecation import keep_old_names
 from quorate.sql import dbapi, open_async
 from quorate.sql.alchemy.engines import QuorateDialect
 
@@ -132,3 +133,6 @@ class AsyncQuorateDialect(QuorateDialect):
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         cursor.start(function)
+
+
+keep_old_names(__name__)
