@@ -113,8 +113,8 @@ def test_without_faults_typed_writers_fail_only_by_deadlock_or_their_level(seed,
 STAY = "INSERT INTO stays VALUES ({}, 1, 1, 3, NULL)".format
 # What follows the first stay, before and after its locks are lost.
 LOSSES = {
-    "rows": ("", "COMMIT", sqlite3.IntegrityError),
-    "a later branch": ("", "CREATE TABLE other (n); COMMIT", sqlite3.IntegrityError),
+    "rows": ("", "COMMIT", quorate.sql.IntegrityError),
+    "a later branch": ("", "CREATE TABLE other (n); COMMIT", quorate.sql.IntegrityError),
     "an earlier branch": ("; CREATE TABLE other (n)", "COMMIT", SerializationFailure),
 }
 
