@@ -24,6 +24,7 @@ IMPORTED_BY_MODULE = (
         "kernel.exports",
         "kernel.file_kinds",
         "lab.demo.run",
+        "kernel.processes",
         "runtime.encryption",
         "services.methods",
         "services.sql_activity",

@@ -10,7 +10,7 @@ import tempfile
 import weakref
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import unquote
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
@@ -19,6 +19,7 @@ from quorate.client import LocalExecutor, Lock, RemoteExecutor
 from quorate.env import Address, Env, parse_address
 from quorate.kernel import NodeId, TimeSpan, parse_span, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
+from quorate.kernel.processes import hooks
 from quorate.runtime import following_context, real_env
 from quorate.services import Client
 
@@ -71,6 +72,10 @@ async def open_(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
+    if url := hooks.redirect(str(directory)):
+        async with connect(url) as client:
+            yield cast("Member", client)
+        return
     async with open_member(Member, directory, keyspaces=keyspaces, allow_hidden_keys=allow_hidden_keys) as member:
         yield member
 
@@ -209,6 +214,8 @@ async def connect(
         key: PEM file with the certificate's key.
         authority: PEM file of the authority that signed the nodes' certificates; turns TLS on.
     """
+    if simulated := hooks.redirect(url):
+        url, user, password, certificate, key, authority = simulated, "default", "", "", "", ""
     (addresses, login), timeout = parse_url(url), parse_span(timeout, "timeout")
     for word, given, default in (("user", user, "default"), ("password", password, "")):
         if given != default and login.get(word, given) != given:

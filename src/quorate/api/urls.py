@@ -12,12 +12,20 @@ from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.kernel.errors import UsageError
+from quorate.kernel.processes import hooks, per_process
 
 _SCHEME: Final = "quorate://"
 _OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "password", "request_timeout", "user")
 
-_clients: Final[dict[object, SyncDatabase]] = {}
-_locks: Final[dict[int, threading.Lock]] = {}
+
+class _Shared:
+    def __init__(self) -> None:
+        self.clients: dict[object, SyncDatabase] = {}
+        self.locks: dict[int, threading.Lock] = {}
+
+
+_shared: Final = _Shared()
+per_process(_Shared, clients=lambda _: {}, locks=lambda _: {})
 
 
 class Location(NamedTuple):
@@ -69,15 +77,17 @@ def parse_url(url: str) -> Location:
 def shared_client(url: str) -> SyncDatabase:
     """Return the client or embedded store of this process for a URL. It stays open until the process ends."""
     location = parse_url(url)
+    if simulated := hooks.redirect(location.cluster or location.directory):
+        location = parse_url(simulated)
     key = (location.cluster, location.directory, *sorted(location.options.items()))
-    with _locks.setdefault(os.getpid(), threading.Lock()):  # another thread may have held that of the parent
-        client = _clients.get(key)
+    with _shared.locks.setdefault(os.getpid(), threading.Lock()):  # another thread may have held that of the parent
+        client = _shared.clients.get(key)
         if client is None or client._loop.is_closed:
             is_embedded = bool(location.directory)
             client = (
                 open_sync(location.directory) if is_embedded else connect_sync(location.cluster, **location.options)
             )
-            _clients[key] = client
+            _shared.clients[key] = client
             if is_embedded:  # its node needs a thread pool, and those have ended when `atexit` calls its functions
                 with contextlib.suppress(RuntimeError):  # the program is ending already
                     threading._register_atexit(client.close)  # type: ignore[attr-defined]
@@ -86,5 +96,5 @@ def shared_client(url: str) -> SyncDatabase:
 
 @atexit.register
 def _close_clients() -> None:
-    while _clients:
-        _clients.popitem()[1].close()
+    while _shared.clients:
+        _shared.clients.popitem()[1].close()

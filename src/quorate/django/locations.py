@@ -18,6 +18,7 @@ from quorate.api import CONNECTION_OPTIONS, SyncDatabase
 from quorate.common.slots import place_of
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import UsageError
+from quorate.kernel.processes import hooks
 from quorate.sql import parse_url, shared_client
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
@@ -53,10 +54,14 @@ class Location:
         """The client that the process shares."""
         return shared_client(self.url)
 
-    @functools.cached_property
+    @property
     def _group_count(self) -> int:
         db = self.client
-        return int(json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"].get("groups", 1))
+        if "groups" not in (known := db._inner.extensions):
+            known["groups"] = json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"].get(
+                "groups", 1
+            )
+        return int(known["groups"])
 
     def queue_name(self, name: str, *, prefix: str = "") -> str:
         """Return the full name of a queue: NAME:QUEUE, with a number if that puts it into the group of the database.
@@ -72,6 +77,8 @@ class Location:
         """Return whether a transaction of this database can put jobs into the queues of a location."""
         if self.cluster != other.cluster:
             return False
+        if self.name == other.name:
+            return True
         return _place_of(self.name, self._group_count) == _place_of(other.name, self._group_count)
 
 
@@ -113,8 +120,14 @@ def with_options(url: str, options: Mapping[str, Any]) -> str:
     return f"{place}?{'&'.join(filter(None, [*kept, urlencode(options)]))}".removesuffix("?")
 
 
-@functools.lru_cache(maxsize=1024)
 def _locate(url: str, user: str, password: str, *, is_for_tests: bool = False) -> Location:
+    if simulated := hooks.redirect(url):
+        url = renamed(simulated, name_in(url))
+    return _location_of(url, user, password, is_for_tests=is_for_tests)
+
+
+@functools.lru_cache(maxsize=1024)
+def _location_of(url: str, user: str, password: str, *, is_for_tests: bool) -> Location:
     parts = _parse(url)
     name = TEST_DATABASE_PREFIX + parts.name if is_for_tests else parts.name
     if not parts.directory:

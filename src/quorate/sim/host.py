@@ -13,6 +13,7 @@ from typing import Any, Final
 from quorate.env import Env
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import UsageError
+from quorate.kernel.processes import State
 from quorate.sim.datagrams import SimDatagramSocket
 from quorate.sim.disk import DiskPolicy, SimDisk
 from quorate.sim.env import make_env
@@ -53,6 +54,8 @@ class Incarnation:
         # Release what the operating system would release.
         self.on_end: list[Callable[[], None]] = []
         self.threads = Threads(self)
+        # Its values of the attributes that are declared with `per_process`.
+        self.state: State = {}
         self.loops: list[HostLoop] = []
         # For programs that do not use `Env`: their random stream, the random stream of OpenSSL, and the
         # time of the last `uuid1`.

@@ -17,6 +17,7 @@ from contextvars import Context
 from typing import Any, Protocol
 
 from quorate.kernel import NodeId
+from quorate.kernel.processes import State
 from quorate.sim.choices import Choices
 from quorate.sim.disk import SimDisk
 from quorate.sim.handles import Gate, Happening, SimHandle
@@ -98,6 +99,7 @@ class HostProcess(Protocol):
     inline_ns: int | None
     signal_handlers: dict[int, Any]
     on_end: list[Callable[[], None]]
+    state: State
     loops: list[HostLoop]
     chance: random.Random | None
     cipher_chance: random.Random | None

@@ -13,6 +13,7 @@ from quorate.api.asynchronous import connect, open_, parse_url
 from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
 from quorate.client import abandon
 from quorate.kernel.errors import UsageError
+from quorate.kernel.processes import per_process
 from quorate.services import Client, refuse_in_workflow
 from quorate.workers.forwarding import ForwardingExecutor
 
@@ -118,3 +119,8 @@ class Connection:
             own, self._own, self._views = self._own, None, {}
         if own is not None:
             own.close()
+
+
+per_process(
+    Connection, _lock=lambda _: threading.Lock(), _own=lambda _: None, _bound=lambda _: None, _views=lambda _: {}
+)

@@ -12,6 +12,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from quorate.kernel.processes import separate
+from quorate.sim.running import running_incarnation
+
 # Modules of the interpreter itself, which must keep the real functions.
 _UNTOUCHED: Final = frozenset(
     {"posix", "nt", "_io", "_thread", "_socket", "_random", "_posixsubprocess", "_frozen_importlib",
@@ -56,6 +59,7 @@ def _install(*, with_objects: bool) -> None:
         tls_sockets,
     )
 
+    separate(lambda: process.state if (process := running_incarnation()) else None)
     replacements: dict[int, tuple[Any, Any]] = {}
     for room in (clocks, chance, file_calls, pipe_calls, refusals, concurrency, polling, sqlite, tls_sockets):
         for holder, name, make in room.replacements():

@@ -9,6 +9,7 @@ import apsw
 from sqlalchemy import URL, Engine, Pool, QueuePool, event, exc, util
 from sqlalchemy.engine.default import DefaultDialect
 
+from quorate.kernel.processes import per_process
 from quorate.sql import dbapi
 from quorate.sql.alchemy.urls import arguments_of
 
@@ -108,3 +109,8 @@ class QuorateDialect(DefaultDialect):
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         """Run a statement for each item, inside the transaction."""
         self._run(cursor, "executemany", statement, parameters, context)
+
+
+per_process(
+    Engine, lambda engine: isinstance(vars(engine).get("dialect"), QuorateDialect), pool=lambda pool: pool.recreate()
+)

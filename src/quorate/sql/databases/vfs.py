@@ -9,6 +9,7 @@ import itertools
 import os
 import re
 import tempfile
+import time
 import weakref
 from typing import Any, BinaryIO, Final
 
@@ -134,6 +135,10 @@ class _Vfs(apsw.VFS):
     def xDelete(self, filename: str, syncdir: bool) -> None:  # noqa: FBT001
         if not filename.startswith(_ROOT):
             super().xDelete(filename, syncdir)
+
+    def xCurrentTimeInt64(self) -> int:
+        """Return milliseconds of the Julian calendar by the clock of Python, which a simulation replaces."""
+        return 210_866_760_000_000 + time.time_ns() // 1_000_000
 
     def xSleep(self, microseconds: int) -> int:
         if getattr(retrying, "is_set", False):
