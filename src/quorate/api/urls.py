@@ -20,7 +20,7 @@ _OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "
 
 class _Shared:
     def __init__(self) -> None:
-        self.clients: dict[object, SyncDatabase] = {}
+        self.clients: dict[tuple[Any, ...], SyncDatabase] = {}
         self.locks: dict[int, threading.Lock] = {}
 
 

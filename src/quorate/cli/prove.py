@@ -15,7 +15,7 @@ def prove(
         bool, typer.Option("--without-epochs", help="Show what happens if the store accepts writes of former owners.")
     ] = False,
 ) -> None:
-    """Run your lock block, handler, workflow, cached function, actor or policy with a fault at every await.
+    """Run your view, task, handler, workflow or actor with a fault at every statement, or in every order.
 
     Inputs and stand-ins come from prove_shop.py next to shop.py. Exit status: 0 held, 1 refuted, 2 unknown, 3 error.
     """

@@ -42,9 +42,11 @@ from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import SimLoop
 from quorate.sim.nemesis import Aim, Atlas, Nemesis, Target
 from quorate.sim.observer import Observer
+from quorate.sim.own_code import is_own_code
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
 from quorate.sim.repeats import NotRepeatable
+from quorate.sim.running import running_incarnation
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
 from quorate.sim.sights import Sight
@@ -129,5 +131,8 @@ __all__ = [
     "shrink_trial",
     "simulate",
 ]
+
+# For proofs.
+_is_own_code, _running_incarnation = is_own_code, running_incarnation
 
 keep_old_names(__name__)

@@ -35,6 +35,8 @@ class Card:
     faults: Counter[str] = field(default_factory=Counter)
     # Awaits that no run reached, in functions that ran.
     unreached: list[str] = field(default_factory=list)
+    # Further rows of the summary, with their labels.
+    _remarks: list[tuple[str, str]] = field(default_factory=list, init=False, repr=False)
 
     @property
     def verdict(self) -> Literal["held", "refuted", "unknown"]:
@@ -50,12 +52,23 @@ class Card:
     def summary(self) -> str:
         """Return the card without the failing run."""
         faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items())) or "no"
-        rows = [("tried", f"{_runs(self.run_count)}, {self.simulated_s:,.0f} simulated seconds; faults: {faults}")]
+        rows = [
+            (
+                "tried",
+                f"{_runs(self.run_count)}, {self.simulated_s:,.0f} simulated seconds"
+                + f"; faults: {faults}" * (self.kind != "race"),
+            )
+        ]
         for claim, count in self.tested.items():
             if claim in self.refuted:
                 rows += [("REFUTED", claim), ("", self.refuted[claim].violation)]
+            elif self.kind in ("race", "crash") and self.verdict != "held":  # the search has not ended
+                rows.append(("open", claim))
             else:
                 rows.append(("held", f"{claim} ({_runs(count)})") if count else ("untested", claim))
+        for label, text in self._remarks:
+            parts = textwrap.wrap(text, 108) if label in ("cure", "note") else [text]
+            rows += [("" if index else label, part) for index, part in enumerate(parts)]
         rows += [("unreached", ", ".join(self.unreached)), ("UNKNOWN", self.obstacle)]
         lines = [f"  {label:<10}{text}" for label, text in rows if text]
         return "\n".join([f"{self.target} ({self.kind}): {self.verdict}", *lines])
@@ -66,12 +79,15 @@ class Card:
         _, schedule, story = next(iter(self.refuted.values()))
         width = max((len(place) for _, _, place, _ in story), default=0)
         lines = [
-            f"  {at:7.2f} s  {process:<10} {place:<{width}}  {textwrap.shorten(event, 100, placeholder=' …')}"
+            (f"  {at:7.2f} s" if at else "")
+            + f"  {process:<10} {place:<{width}}  {textwrap.shorten(event, 100, placeholder=' …')}"
             for at, process, place, event in story
         ]
-        if len(lines) > _STORY_LINE_COUNT_MAX:
+        if len(lines) > _STORY_LINE_COUNT_MAX and self.kind != "race":
             half = _STORY_LINE_COUNT_MAX // 2
             lines[half:-half] = ["  …", *(f"{line}\n  …" for line in lines[half:-half] if "FAULT" in line)]
+        if self.kind in ("race", "crash"):
+            return "\n".join([self.summary(), f"\nThe failing run, which schedule={schedule!r} replays:", *lines])
         scenario = ", scenario" if self.has_own_scenario else ""
         return "\n".join(
             [

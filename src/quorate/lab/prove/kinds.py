@@ -6,12 +6,14 @@ import inspect
 from collections import Counter
 from typing import Any, Final
 
+from quorate.api import SyncJob
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import OperationError, TimedOut, UsageError
 from quorate.lab.prove.outside import SERVICE_S, Effect
 from quorate.lab.prove.source import call_with
 from quorate.lab.prove.trial import Process, Trial, unit
 from quorate.services import Actor, Job, Run, Undo, Worker, Workflow, workflows
+from quorate.workers.declared import asynchronous
 
 FENCED: Final = "a former holder overwrites nothing"
 NOT_REPEATED: Final = "no effect is repeated"
@@ -27,7 +29,7 @@ RECOVERS: Final = "calls succeed again after an overload"
 _LEASE_S: Final = 3
 # A step that may have more attempts gets its reply in the next one.
 _LOST_REPLY_COUNT_MAX: Final = 20
-_NO_EFFECT: Final = "the code changed no key and no stand-in; name its outside systems in `outside`"
+_NO_EFFECT: Final = "the code changed no key, no row and no stand-in; name its outside systems in `outside`"
 
 
 def _judge_effects(trial: Trial, *, finished: list[str]) -> None:
@@ -92,9 +94,9 @@ class _Queue(_Workers):
     hint = _NO_EFFECT
 
     async def serve(self, process: Process) -> None:
-        worker = process.target
+        worker = getattr(process.target, "_inner", process.target)
         if not isinstance(worker, Worker):
-            worker = process.db.queue("proof").worker(lease=_LEASE_S)(worker)
+            worker = process.db.queue("proof").worker(lease=_LEASE_S)(asynchronous(worker, SyncJob))
         handler, self._queue = worker.handler, self.db.queue(worker.queue.name)
 
         async def handle(job: Job[Any]) -> None:
@@ -131,6 +133,12 @@ class _Workflow(_Workers):
     hint = _NO_EFFECT
 
     async def serve(self, process: Process) -> None:
+        if isinstance(step := process.target, workflows.Step):
+
+            async def proof(*args: Any) -> Any:
+                return await call_with(step, args, process.db)
+
+            process.names[self.source.name] = workflows.workflow(proof)
         found = dict.fromkeys(value for value in process.names.values() if isinstance(value, Workflow))
         process.db.workflow_worker(*found, lease=_LEASE_S)
 
@@ -243,7 +251,7 @@ class _Cache(Trial):
 
     async def _change(self) -> object:
         writer, (name, *args) = await self.start(), self.scenario.change
-        return await writer.run(lambda: call_with(writer.names[name], args, writer.db))
+        return await writer.run(lambda: writer.call(writer.names[name], args))
 
     async def _load(self) -> list[str]:
         """Return the results of the function itself, without cache and without faults."""

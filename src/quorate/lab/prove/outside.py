@@ -9,35 +9,31 @@ import contextlib
 import copy
 import functools
 import inspect
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
+import quorate.sql
+from quorate.api import BorrowedDatabase
 from quorate.client import RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Refused, TimedOut, Unreachable
 from quorate.lab.campaigns import Fleet
+from quorate.lab.prove.outcomes import KEY_READS
 from quorate.lab.prove.source import Scenario
 from quorate.services import Client
 from quorate.sim import Host, Incarnation, World
+from quorate.sqlcore import quoted
 from quorate.store import Command, named_keys, transaction_parts
 
 # Values by cell. A cell is a key of the store, an attribute of a stand-in, or an item if the attribute is a dict.
 State: TypeAlias = dict[str, Any]
 
 SERVICE_S: Final = 0.02
-_READS: Final = {
-    "string": [b"GET"],
-    "hash": [b"HGETALL"],
-    "set": [b"SMEMBERS"],
-    "list": [b"LRANGE", b"0", b"-1"],
-    "zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
-    "stream": [b"XLEN"],
-}
 
 
 @dataclass
@@ -93,20 +89,51 @@ class Outside:
 
     def __init__(self, trial: _Run, db: Client) -> None:
         self._trial, self._db = trial, db
-        self.systems = {name: make() for name, make in trial.scenario.outside.items()}
+        self.systems = {name.rpartition(".")[2]: make() for name, make in trial.scenario.outside.items()}
         self.turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.effects: list[Effect] = []
         # The units and places whose requests get no reply in any attempt.
         self._unanswered: set[tuple[str, str]] = set()
         # The last value of every cell that was changed.
         self.state: State = {}
+        # The tables and keys that plain functions have changed on connections of their own, by cell.
+        self._committed: dict[str, tuple[str, str] | bytes] = {}
         # Requests whose senders got the reply, and requests whose senders stopped waiting.
         self.answered_count = self.abandoned_count = 0
 
+    def _effect(self, process: _Sender, action: str) -> Effect:
+        locks = {name: epoch for (name, _), epoch in process.tap.epochs.items()}
+        return Effect(process.host.name, process.place(), self._trial.current_unit(), action, locks)
+
+    def record_mail(self, process: _Sender, recipients: list[str]) -> None:
+        """Record a mail that was sent."""
+        cell = f"mails to {', '.join(recipients)}"
+        self._record(self._effect(process, "mail"), {}, {cell: self.state.get(cell, 0) + 1}, None)
+
+    def record_commit(self, process: _Sender, changed: set[tuple[str, str] | bytes]) -> None:
+        """Record a change of tables or keys. Their state is known only after `read_committed`."""
+        cells = {
+            one.decode(errors="backslashreplace") if isinstance(one, bytes) else ".".join(one): one for one in changed
+        }
+        self._committed |= cells
+        self._record(self._effect(process, "commit"), {}, dict.fromkeys(sorted(cells), "changed"), None)
+
+    async def read_committed(self) -> None:
+        """Read the final state of what `record_commit` was told."""
+        db = BorrowedDatabase(self._db, asyncio.get_running_loop())
+
+        def rows_of(name: str, table: str) -> object:
+            with contextlib.closing(quorate.sql.open(db, name)) as sql:
+                return Counter(sql.execute(f"SELECT * FROM {quoted(table)}"))
+
+        for cell, one in sorted(self._committed.items()):
+            self.state[cell] = await (
+                self._read_keys([one]) if isinstance(one, bytes) else asyncio.to_thread(rows_of, *one)
+            )
+
     def _begin(self, process: _Sender, action: str, *faults: str) -> tuple[Effect, str]:
         process.progress()
-        locks = {name: epoch for (name, _), epoch in process.tap.epochs.items()}
-        effect = Effect(process.host.name, process.place(), self._trial.current_unit(), action, locks)
+        effect = self._effect(process, action)
         may_exhaust, key = self._trial.may_exhaust(), (effect.unit, effect.place)
         if may_exhaust and key in self._unanswered:
             return effect, "drop"
@@ -141,7 +168,7 @@ class Outside:
         state: State = {}
         for key in keys:
             kind = await self._db.executor.read([b"TYPE", key], "linearizable")
-            if read := _READS.get(kind.decode() if isinstance(kind, bytes) else kind):
+            if read := KEY_READS.get(kind.decode() if isinstance(kind, bytes) else kind):
                 value = await self._db.executor.read([read[0], key, *read[1:]], "linearizable")
                 state[key.decode(errors="backslashreplace")] = value
         return state
@@ -186,10 +213,11 @@ class Outside:
         return _result((TimedOut if keys else TimeoutError)("the reply was lost") if fault == "drop" else outcome)
 
     def call(self, process: _Sender, action: str, apply: Callable[[], Any]) -> Any:
-        """Like `send`, for a blocking method. It takes effect at once, so a pause cannot delay it."""
+        """Like `send`, for a blocking method. On an event loop it takes effect at once: a pause cannot delay it."""
         if not process.incarnation.is_alive:
             raise ConnectionRefusedError("the process has crashed")
-        effect, fault = self._begin(process, action)
+        is_on_loop = asyncio._get_running_loop() is not None
+        effect, fault = self._begin(process, action, *([] if is_on_loop else ["pause"]))
         if fault == "refuse":
             raise ConnectionRefusedError("the request was refused")
         name = action.partition(".")[0]
@@ -199,7 +227,7 @@ class Outside:
         except Exception as error:  # noqa: BLE001  (raised below)
             outcome = error
         self._record(effect, before, self._read_system(name), outcome)
-        if effect.cells and any(not lock.startswith(b"quorate:") for lock in effect.locks):
+        if is_on_loop and effect.cells and any(not lock.startswith(b"quorate:") for lock in effect.locks):
             self._trial.obstacle = f"{action} writes under a lock, but cannot be delayed; make it an `async def`"
         if fault == "crash":
             process.crash()
@@ -231,7 +259,7 @@ def _plain(value: Any) -> Any:
 class StandIn:
     """What the user's code sees in place of an outside system."""
 
-    def __init__(self, process: _Sender, name: str) -> None:
+    def __init__(self, process: Callable[[], _Sender], name: str) -> None:
         self._process, self._name = process, name
 
     def __call__(self, *args: Any, **options: Any) -> Any:
@@ -239,7 +267,8 @@ class StandIn:
         return self.__getattr__("__call__")(*args, **options)
 
     def __getattr__(self, attribute: str) -> Any:
-        process, outside = self._process, self._process.trial.outside
+        process = self._process()
+        outside = process.trial.outside
         member = getattr(outside.systems[self._name], attribute)
         action = f"{self._name}.{attribute}".removesuffix(".__call__")
 

@@ -3,8 +3,10 @@
 import ast
 import contextlib
 import inspect
+import pkgutil
 import runpy
 import sys
+import traceback
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -17,8 +19,15 @@ from quorate.services import decode, encode
 
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 # The global through which the compiled code reaches its `Process`.
-_PROBE: Final = "__quorate_process__"
-_KIND_BY_DECORATOR: Final = {"worker": "queue", "workflow": "workflow", "once": "once", "cached": "cache"}
+PROBE: Final = "__quorate_process__"
+_KIND_BY_DECORATOR: Final = {
+    "worker": "queue",
+    "workflow": "workflow",
+    "step": "workflow",
+    "once": "once",
+    "cached": "cache",
+}
+RUN_COUNT: Final = 500
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,13 +37,17 @@ class Scenario:
     Attributes:
         inputs: One item for each call, job or run; a tuple for several arguments. For an actor, the name of a method
             comes first. JSON values are converted to the types of the parameters.
-        outside: Global name in the file → class of its stand-in. Public attributes are the state of a stand-in.
+        outside: Global of the file, or dotted name → class of its stand-in, whose public attributes are its state.
         invariant: Called after each run; it raises or returns False to refute. Its parameters may be `db`, `results`
-            and the names in `outside`.
-        kind: lock, queue, workflow, once, cache, actor or policy; by default it is derived from the code.
+            and the last words of the names in `outside`.
+        kind: race, crash, lock, queue, workflow, once, cache, actor or policy; by default it is derived from the code.
         signals: For a workflow: name → value of the signals that each run gets.
         change: For a cached function: name and arguments of the function that changes its source.
         staleness: For a cached function: seconds after the change for which the old result is acceptable.
+        setup: A plain function that creates tables and rows in the simulated cluster. It may have the parameter `db`.
+        ignore: For race and crash: patterns of what is not compared, such as "orders.number", "mail" or "result".
+        retry: For crash: whether a request that has failed is made again.
+        runs: For race and crash: the verdict is "unknown" if the search needs more runs.
     """
 
     inputs: Sequence[Any] = ((),)
@@ -44,11 +57,26 @@ class Scenario:
     signals: Mapping[str, object] = field(default_factory=dict)
     change: tuple[Any, ...] = ()
     staleness: float = 1.0
+    setup: Callable[..., object] | None = None
+    ignore: Sequence[str] = ()
+    retry: bool = False
+    runs: int = RUN_COUNT
 
     def __post_init__(self) -> None:
         if not isinstance(self.inputs, list | tuple) or not 1 <= len(self.inputs) <= 20:
             raise UsageError(f"inputs must be a list of 1 to 20 items, got {self.inputs!r}")
-        known = ["db", "results", *self.outside]
+        if not isinstance(self.ignore, list | tuple) or not all(isinstance(one, str) for one in self.ignore):
+            raise UsageError(f"ignore must be a list of patterns, got {self.ignore!r}")
+        if not isinstance(self.runs, int) or self.runs < 1:
+            raise UsageError(f"runs must be at least 1, got {self.runs!r}")
+        if self.setup is not None and (not callable(self.setup) or inspect.iscoroutinefunction(self.setup)):
+            raise UsageError(f"setup must be a plain function, got {self.setup!r}")
+        if self.invariant is not None and not callable(self.invariant):
+            raise UsageError(f"invariant must be a function, got {self.invariant!r}")
+        names = [path.rpartition(".")[2] for path in self.outside]
+        if len(set(names)) < len(names):
+            raise UsageError(f"the names in outside must end in different words, got {list(self.outside)}")
+        known = ["db", "results", *names]
         for name in inspect.signature(self.invariant).parameters if self.invariant else ():
             if name not in known:
                 raise UsageError(f"the parameters of the invariant must be among {', '.join(known)}, got {name!r}")
@@ -70,8 +98,8 @@ class _Instrument(ast.NodeTransformer):
         outer, self._function_line = self._function_line, node.lineno
         self.generic_visit(node)
         self._function_line = outer
-        last_line = node.end_lineno if isinstance(node, ast.AsyncFunctionDef) else 0
-        inside = ast.withitem(_probe("inside", ast.Constant(node.lineno), ast.Constant(last_line)))
+        facts = node.lineno, node.end_lineno, isinstance(node, ast.AsyncFunctionDef)
+        inside = ast.withitem(_probe("inside", *map(ast.Constant, facts)))
         node.body = [ast.With([inside], node.body)]
         if not outer:
             return [node]
@@ -82,7 +110,7 @@ class _Instrument(ast.NodeTransformer):
 
 
 def _probe(method: str, *args: ast.expr) -> ast.Call:
-    return ast.Call(ast.Attribute(ast.Name(_PROBE, ast.Load()), method, ast.Load()), list(args), [])
+    return ast.Call(ast.Attribute(ast.Name(PROBE, ast.Load()), method, ast.Load()), list(args), [])
 
 
 class Source:
@@ -103,12 +131,14 @@ class Source:
             for node in (ast.walk(top) if isinstance(top, _Function) else [top])
             if isinstance(node, _Function | ast.ClassDef) and node.name == self.name
         ]
-        if len(found) != 1 or isinstance(found[0][1], ast.FunctionDef):
-            raise UsageError(f"{file} must define exactly one `async def` or actor class with the name {self.name!r}")
+        if len(found) != 1:
+            raise UsageError(f"{file} must define exactly one function or actor class with the name {self.name!r}")
         top, node = found[0]
         # The function that defines the target, because its decorator needs a database; "" at the top level.
         self.setup = top.name if isinstance(top, _Function) and top is not node else ""
         self.line = node.lineno
+        self.is_plain = isinstance(node, ast.FunctionDef)
+        # "" for a request, whose kind follows from the number of inputs.
         self.kind = _guess_kind(node)
         # The default scenario gives a handler one job, and any other function no arguments.
         self._needs_inputs = isinstance(node, _Function) and self.kind != "queue" and _has_required_input(node.args)
@@ -116,6 +146,8 @@ class Source:
         self._code = compile(ast.fix_missing_locations(instrument.visit(tree)), self.path, "exec")
         self.awaits = instrument.awaits
         self._module_names: set[str] = set()
+        self._root = next(one for one in self.path.parents if not (one / "__init__.py").exists())
+        self.module = ".".join(self.path.relative_to(self._root).with_suffix("").parts)
 
     def place(self, line: int) -> str:
         """Return file and line as the card shows them."""
@@ -124,11 +156,13 @@ class Source:
     @contextlib.contextmanager
     def importable(self) -> Iterator[None]:
         """Make the neighbours of the file importable during a block."""
-        sys.path.insert(0, str(self.path.parent))
+        added = dict.fromkeys([str(self._root), *([str(self.path.parent)] if self.kind else [])])
+        sys.path[:0] = added
         try:
             yield
         finally:
-            sys.path.remove(str(self.path.parent))
+            for path in added:
+                sys.path.remove(path)
             for name in self._module_names:
                 sys.modules.pop(name, None)
 
@@ -151,7 +185,7 @@ class Source:
     def load(self, process: object, number: int) -> dict[str, Any]:
         """Run the file and return its globals. Each process has its own, so that a crash loses them."""
         module = types.ModuleType(f"{self.path.stem}__{number}")
-        vars(module).update({"__file__": str(self.path), _PROBE: process})
+        vars(module).update({"__file__": str(self.path), "__package__": self.module.rpartition(".")[0], PROBE: process})
         # Dataclasses and annotations look up their module there.
         sys.modules[module.__name__] = module
         self._module_names.add(module.__name__)
@@ -176,6 +210,8 @@ def _guess_kind(node: _Function | ast.ClassDef) -> str:
     parameters = ast.unparse(node.args)
     if parameters == "job" or "Job" in parameters:
         return "queue"
+    if isinstance(node, ast.FunctionDef):
+        return ""
     words = {getattr(inner, "attr", None) or getattr(inner, "id", None) for inner in ast.walk(node)}
     return "lock" if words & {"db", "lock", "leadership"} else "policy"
 
@@ -191,3 +227,34 @@ def call_with(function: Callable[..., Any], args: Sequence[Any], db: object) -> 
             kind = typing.get_type_hints(inspect.unwrap(function))[name]
             values[index] = decode(encode(values[index], name), kind, f"the input for {name}")
     return function(*values)
+
+
+def call_plain(function: Callable[..., object], db: Callable[[], object]) -> object:
+    """Call a function without arguments, except for the database if it needs a parameter `db`."""
+    wanted = inspect.signature(function).parameters.get("db")
+    return function(db=db()) if wanted and wanted.default is wanted.empty else function()
+
+
+def run_setup(scenario: Scenario, db: object) -> None:
+    """Call the setup of a scenario, if it has one. Raise UsageError."""
+    try:
+        if scenario.setup:
+            call_plain(scenario.setup, lambda: db)
+    except Exception as cause:
+        raise UsageError(f"the setup of the proof fails: {describe(cause)}") from cause
+
+
+def owner_of(path: str) -> tuple[object, str]:
+    """Return the module or class that has the global with a dotted name, and the last word of that name."""
+    module, _, name = path.rpartition(".")
+    with contextlib.suppress(ImportError, AttributeError, ValueError):
+        if hasattr(owner := pkgutil.resolve_name(module), name) or name in owner.__annotations__:
+            return owner, name
+    raise UsageError(f"outside must name globals with their modules, such as shop.views.bank, got {path!r}")
+
+
+def describe(error: BaseException) -> str:
+    """Return an exception as one line; for a bare `assert`, with its code."""
+    frames = traceback.extract_tb(error.__traceback__)
+    text = str(error) or (frames[-1].line if frames else "")
+    return f"{type(error).__name__}: {text}".splitlines()[0]

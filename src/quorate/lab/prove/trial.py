@@ -4,17 +4,20 @@ import asyncio
 import contextlib
 import inspect
 import re
+import sys
 import traceback
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context, ContextVar
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
+from quorate.api import BorrowedDatabase
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import ConnectionLost, UsageError
 from quorate.lab.campaigns import Fleet
 from quorate.lab.prove.outside import Effect, Outside, StandIn, Tap
-from quorate.lab.prove.source import Scenario, Source, call_with
+from quorate.lab.prove.points import current_point, own_place
+from quorate.lab.prove.source import Scenario, Source, call_with, describe, run_setup
 from quorate.server import Timing
 from quorate.services import Client
 from quorate.sim import BUSY_NS_MAX, World, make_env
@@ -35,6 +38,7 @@ FAULTS: Final = {
     "overload": "the outside systems stall while calls continue to arrive",
 }
 INVARIANT: Final = "your invariant and assertions"
+URL: Final = "quorate://node-1:6379,node-2:6379,node-3:6379"
 # Idle heartbeats are most of the cost of a run.
 _TIMING: Final = Timing(election_timeout_ms=900, heartbeat_interval_ms=300, request_timeout_ms=1_500)
 _TAKEOVER_S: Final = 6.0
@@ -73,6 +77,7 @@ class Process:
         self.incarnation = self.host.boot()
         self.tap = Tap(self, make_env(self.incarnation))
         self.db = Client(self.tap)
+        self.sync = BorrowedDatabase(self.db, self.incarnation.loop)
         # The globals of the file, and the functions that its setup function has defined.
         self.names: dict[str, Any] = {}
         # Blocks that last as long as the process.
@@ -92,17 +97,19 @@ class Process:
         """Run the file and its setup function, with stand-ins in place of outside systems."""
         source = self.trial.source
         names = source.load(self, self.host.number)
-        for name in self.trial.scenario.outside:
+        for name in [name for name in self.trial.scenario.outside if "." not in name]:
             if name not in names and name not in names.get("__annotations__", ()):
                 raise UsageError(f"outside must name globals of {source.path.name}, got {name!r}")
-            names[name] = StandIn(self, name)
+            names[name] = StandIn(lambda: self, name)
         if names.get("db") is None:
-            names["db"] = self.db
+            names["db"] = self.sync if source.is_plain else self.db
         self.names = dict(names)
         if source.setup:
             if list(inspect.signature(names[source.setup]).parameters)[:1] != ["db"]:
                 raise UsageError(f"{source.setup} defines {source.name}, so its first parameter must be `db`")
-            if inspect.isawaitable(started := names[source.setup](self.db)):
+            if source.is_plain and not inspect.iscoroutinefunction(names[source.setup]):
+                await asyncio.to_thread(names[source.setup], self.sync)
+            elif inspect.isawaitable(started := names[source.setup](self.db)):
                 self._setup = asyncio.ensure_future(started)
                 self._tasks.append(self._setup)
                 while source.name not in self.names and not self._setup.done():  # it may go on to serve forever
@@ -111,6 +118,12 @@ class Process:
                     self._setup.result()
         self._is_loaded = True
         await self.trial.serve(self)
+
+    def call(self, function: Callable[..., Any], args: Sequence[Any]) -> Any:
+        """Return the awaitable call of a function of the file. Beside a plain target, it runs in a thread."""
+        if self.trial.source.is_plain and not inspect.iscoroutinefunction(function):
+            return asyncio.to_thread(call_with, function, args, self.sync)
+        return call_with(function, args, self.db)
 
     def run(self, work: Callable[[], Awaitable[object]], name: str = "") -> "asyncio.Future[Any]":
         """Start a unit of work in this process. The result of the future is what the work returns or raises."""
@@ -130,12 +143,14 @@ class Process:
         return future
 
     def crash(self) -> None:
-        """Kill the process. The code that runs now continues up to its next await, without any effect."""
+        """Kill the process. A coroutine continues up to its next await, without any effect; a thread stops here."""
         self.host.crash()
         for future in self._calls:
             if not future.done():
                 future.set_result(ConnectionLost("the process crashed"))
         self.trial.spawn(self.trial.on_crash())
+        if asyncio._get_running_loop() is None:
+            self.incarnation.threads.block(bool)
 
     async def stop(self) -> None:
         """End the process as a deployment does when its grace time is over: cancel all work, and wait for it."""
@@ -158,7 +173,9 @@ class Process:
         await self.run(leave)
 
     def place(self) -> str:
-        """Return the line of the file that is running, or that ran last."""
+        """Return the line of the file that is running, or that ran last; in a thread, a line of any own module."""
+        if place := point.place if (point := current_point()) else not asyncio._get_running_loop() and own_place():
+            return place
         file = str(self.trial.source.path)
         stack = traceback.walk_stack(inspect.currentframe())
         return self.trial.source.place(next((n for frame, n in stack if frame.f_code.co_filename == file), self._line))
@@ -174,12 +191,25 @@ class Process:
             return ""
         self._line = line or self._line
         fault = trial.choose(faults, trial.source.place(line) if line else self.place(), self.host.name)
-        if fault == "pause":
+        if fault == "pause" and self.incarnation.threads.running:
+            self._pause_threads()
+        elif fault == "pause":
             # As after SIGSTOP, the code continues where it was, before any of its timers can cancel it.
             self.incarnation.stall(seconds(trial.lease_s + _TAKEOVER_S))
             trial.spawn(asyncio.sleep((self.host.departs_at() - trial.world.now) / SECOND + 1))
             trial.spawn(trial.on_pause(unit.get()))
         return fault
+
+    def _pause_threads(self) -> None:
+        """Pause a process in which a stall would hold up only one thread."""
+        trial, span_s = self.trial, self.trial.lease_s + _TAKEOVER_S
+        trial.spawn(asyncio.sleep(span_s + 1))
+        trial.spawn(trial.on_pause(unit.get()))
+        self.incarnation.busy_until = trial.world.now + seconds(span_s)
+        trial.world.at(self.incarnation.busy_until, self.host.resume)
+        self.host.pause()
+        if asyncio._get_running_loop() is None:
+            self.incarnation.threads.block(lambda: not self.incarnation.is_paused)
 
     # The instrumented file calls the following methods.
 
@@ -198,8 +228,8 @@ class Process:
         return awaitable
 
     @contextlib.contextmanager
-    def inside(self, line: int, last_line: int) -> Iterator[None]:
-        """Surround the body of a function. `last_line` is 0 unless it is asynchronous."""
+    def inside(self, line: int, last_line: int, is_async: bool) -> Iterator[None]:  # noqa: FBT001
+        """Surround the body of a function. Its end is a point, unless it is a plain one on an event loop."""
         self.trial.entered_lines.add(line)
         self.progress()
         try:
@@ -208,7 +238,8 @@ class Process:
             if self.incarnation.is_alive:
                 self.trial.judge(INVARIANT, describe(error))
             raise
-        fault = self.reach("crash", "pause", "failover", line=last_line) if last_line else ""
+        is_point = is_async or asyncio._get_running_loop() is None
+        fault = self.reach("crash", "pause", "failover", line=last_line) if is_point else ""
         if fault == "crash":
             self.crash()
         elif fault == "failover":
@@ -229,7 +260,7 @@ class Trial:
         # The run without faults.
         self.calm = calm or self
         self.inputs = [item if isinstance(item, tuple) else (item,) for item in scenario.inputs]
-        self.world = World(1, patch=True, inline_executors=True, lag=BUSY_NS_MAX)
+        self.world = World(1, patch=True, lag=BUSY_NS_MAX)
         self.fleet = Fleet(self.world, timing=_TIMING)
         self.processes: list[Process] = []
         self.results: list[Any] = []
@@ -255,17 +286,28 @@ class Trial:
         """Run the code until all work and all faults have ended, and judge it."""
         self.db, self.outside = db, Outside(self, db)
         await db.delete("quorate:prove:ready")
+        sync = BorrowedDatabase(db, asyncio.get_running_loop())
+        getattr(sys.modules.get("django.core.mail"), "outbox", []).clear()
+        if self.scenario.setup:
+            await asyncio.to_thread(run_setup, self.scenario, sync)
         await self.drive()
         await self.settle()
         self.is_recording = False
         if not self.schedule and self.results and all(isinstance(result, Exception) for result in self.results):
             self.obstacle = f"every call fails even without faults: {describe(self.results[0])}"
             return
+        await self.outside.read_committed()
         await self.conclude()
         if invariant := self.scenario.invariant:
-            known = {"db": db, "results": self.results, **self.outside.systems}
+            is_plain = not inspect.iscoroutinefunction(invariant)
+            known = {
+                "db": sync if is_plain and self.source.is_plain else db,
+                "results": self.results,
+                **self.outside.systems,
+            }
             try:
-                answer = invariant(**{name: known[name] for name in inspect.signature(invariant).parameters})
+                given = {name: known[name] for name in inspect.signature(invariant).parameters}
+                answer = invariant(**given) if given.get("db") is db else await asyncio.to_thread(invariant, **given)
                 answer = await answer if inspect.isawaitable(answer) else answer
                 self.judge(INVARIANT, "" if answer is None or answer else f"the invariant returned {answer!r}")
             except Exception as error:  # noqa: BLE001  (such as a KeyError for a record that is missing)
@@ -283,7 +325,7 @@ class Trial:
     async def call(self, index: int, process: Process | None = None) -> Any:
         """Call the target with one of the inputs, by default in a new process; return its result or exception."""
         at = process if process and process.incarnation.is_alive else await self.start()
-        result = await at.run(lambda: call_with(at.target, self.inputs[index], at.db), f"input {index + 1}")
+        result = await at.run(lambda: at.call(at.target, self.inputs[index]), f"input {index + 1}")
         self.note(at.host.name, "", f"input {index + 1} ends with {result!r}")
         self.results.append(result)
         return result
@@ -354,10 +396,3 @@ class Trial:
 
     def on_effect(self, effect: Effect) -> None:
         """Handle a request that has arrived."""
-
-
-def describe(error: BaseException) -> str:
-    """Return an exception as one line; for a bare `assert`, with its code."""
-    frames = traceback.extract_tb(error.__traceback__)
-    text = str(error) or (frames[-1].line if frames else "")
-    return f"{type(error).__name__}: {text}".splitlines()[0]

@@ -111,6 +111,8 @@ class QuorateDialect(DefaultDialect):
         self._run(cursor, "executemany", statement, parameters, context)
 
 
-per_process(
-    Engine, lambda engine: isinstance(vars(engine).get("dialect"), QuorateDialect), pool=lambda pool: pool.recreate()
-)
+def _may_be_ours(engine: Engine) -> bool:
+    return "dialect" not in vars(engine) or isinstance(engine.dialect, QuorateDialect)  # it gets its pool first
+
+
+per_process(Engine, _may_be_ours, pool=lambda pool: pool.recreate())

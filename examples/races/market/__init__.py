@@ -1,0 +1,1 @@
+"""Races that Django applications have had, each with its fixed form."""

@@ -1,0 +1,67 @@
+"""Refuses what would leave the simulation, so that a proof neither changes real data nor holds for the wrong reason.
+
+The simulator refuses child processes and `open` for writing. An escape counts even if the code catches its error.
+"""
+
+import fcntl
+import os
+import socket
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from quorate.lab.prove.points import Points, has_django
+from quorate.sim import World, _running_incarnation
+
+
+def refuse_escapes(points: Points) -> None:
+    """Refuse other databases, other hosts, and sockets that were open before the proof."""
+    other = "uses a database that is not in Quorate"
+    if has_django():
+        from django.db.backends.base.base import BaseDatabaseWrapper
+
+        points.wrap(BaseDatabaseWrapper, "_cursor", points.escaping(other, lambda one, *_: hasattr(one, "_join")))
+    if module := sys.modules.get("sqlalchemy.engine.base"):
+        points.wrap(
+            module.Engine, "raw_connection", points.escaping(other, lambda one: one.driver.startswith("quorate"))
+        )
+    for name in ("psycopg", "psycopg2", "MySQLdb"):  # their sockets are in C
+        if name in sys.modules:
+            points.wrap(sys.modules[name], "connect", points.escaping(other))
+    for kind in (socket.socket, sys.modules["ssl"].SSLSocket):
+        for name in ("send", "sendall", "sendto", "sendmsg"):
+            points.wrap(kind, name, points.escaping("uses a real connection; replace it with a stand-in in `outside`"))
+
+    def find(call: Callable[[], Any], _world: World, name: object, asker: Any) -> Any:
+        found = call()
+        if found is None or (found is asker and name not in (asker.ip, asker.name)):
+            points.escape(f"connects to {name}, which is not simulated; replace that call with a stand-in in `outside`")
+        return found
+
+    points.wrap(World, "find", find)
+
+
+def refuse_files(points: Points) -> None:
+    """Refuse to change or lock files. All runs would share them."""
+    what = "changes or locks a file; replace that call with a stand-in in `outside`"
+    for name in ("remove", "unlink", "rename", "replace", "mkdir", "rmdir", "link", "symlink", "truncate"):
+        points.wrap(os, name, points.escaping(what))
+    for name in ("flock", "lockf"):
+        points.wrap(fcntl, name, points.escaping(what))
+    points.wrap(
+        os, "open", points.escaping(what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
+    )
+
+
+def refuse_shared_objects(points: Points) -> None:
+    """Refuse a model or session that two processes use. Each would see what the other has only changed in memory."""
+    owners: dict[int, tuple[object, object]] = {}
+
+    def is_own(one: object, *_: object) -> bool:
+        return owners.setdefault(id(one), (one, _running_incarnation()))[1] is _running_incarnation()
+
+    hook = points.escaping("shares a model or a session with another process; load or open it in the request", is_own)
+    if has_django():
+        points.wrap(sys.modules["django.db.models"].Model, "save_base", hook)
+    if module := sys.modules.get("sqlalchemy.orm.session"):
+        points.wrap(module.Session, "get_bind", hook)

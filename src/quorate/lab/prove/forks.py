@@ -1,0 +1,63 @@
+"""Runs a function in a copy of this process, so that each run begins with the same objects, caches and globals."""
+
+import os
+import pickle
+import signal
+import traceback
+import warnings
+from collections.abc import Callable
+from typing import TypeVar
+
+from quorate.kernel.errors import UsageError
+
+T = TypeVar("T")
+
+
+class NoVerdict(Exception):
+    """The proof cannot go on. The message says why."""
+
+
+class Missing(Exception):
+    """The code uses a store of the test that was not copied. The argument is the `id` of its client."""
+
+
+def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:
+    """Return the result of a function that runs after fork(). Raise NoVerdict if it dies or takes too long."""
+    reading, writing = os.pipe()
+    with warnings.catch_warnings(action="ignore"):  # about the threads of the test's clients, which survive a fork
+        child = os.fork()
+    if not child:
+        try:
+            os.close(reading)
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(timeout_s)
+            with os.fdopen(writing, "wb") as pipe:
+                pipe.write(_outcome_of(function))
+        finally:
+            os._exit(0)
+    os.close(writing)
+    try:
+        with os.fdopen(reading, "rb") as answer:
+            data = answer.read()
+    except BaseException:
+        os.kill(child, signal.SIGKILL)
+        raise
+    finally:
+        status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    if status == -signal.SIGALRM:
+        raise NoVerdict(f"a run took more than {timeout_s} s of real time")
+    if status or not data:
+        raise NoVerdict(f"the process of a run ended with status {status}")
+    result: T | Exception = pickle.loads(data)
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+def _outcome_of(function: Callable[[], object]) -> bytes:
+    try:
+        return pickle.dumps(function())
+    except (NoVerdict, Missing, UsageError) as error:
+        return pickle.dumps(error)
+    except Exception:  # noqa: BLE001  (raised in the parent)
+        return pickle.dumps(RuntimeError(traceback.format_exc()))

@@ -1,0 +1,331 @@
+"""Finds the points of plain functions: statements, commits, calls of the client, mail, and calls of stand-ins.
+
+The methods that do these things are wrapped, not the code that calls them, so every module of a project has points.
+"""
+
+import asyncio
+import contextlib
+import functools
+import os
+import pkgutil
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, Protocol, TypeVar
+
+from quorate.api.blocking.bridge import Loop
+from quorate.client import RemoteExecutor
+from quorate.common.sql_errors import CommitUnknown
+from quorate.kernel.errors import TimedOut, UsageError
+from quorate.lab.prove.orders import Access
+from quorate.lab.prove.statements import Reading, Tables
+from quorate.sim import _is_own_code, _running_incarnation
+from quorate.sql import Database, dbapi
+from quorate.store import Command, named_keys
+
+T = TypeVar("T")
+
+# Queues, locks, workflows and all other services count as one thing. A command without keys may use every key.
+SERVICES: Final = "services"
+ALL_KEYS: Final = "all keys"
+# What these modules ask of the client is part of a statement, or is no business of the application.
+_PLUMBING: Final = (
+    "quorate.sql.databases",
+    "quorate.sql.concurrent",
+    "quorate.sql.typed",
+    "quorate.django.locations",
+    "quorate.django.tasks.runner",
+)
+_LOCK_COMMANDS: Final = (b"QUORATE.TAKE", b"QUORATE.RENEW", b"QUORATE.RELEASE", b"QUORATE.ATEND")
+_FOREIGN: Final = "uses a connection or an object of a client that another process has opened; open it in the request"
+
+
+@dataclass
+class Point:
+    """One thing that a plain function does to shared state."""
+
+    kind: Literal["statement", "call", "outside", "start", "end"]
+    text: str
+    access: Access = field(default_factory=Access)
+    place: str = ""
+    # What it does, such as "select" or "update", and to which tables or keys.
+    verb: str = ""
+    subjects: set[str] = field(default_factory=set)
+    # The tables, as (database, table), and the keys whose changes it has made visible.
+    committed: set[tuple[str, str] | bytes] = field(default_factory=set)
+    # Whether it writes in the transaction of a job or step.
+    is_joined: bool = False
+    error: str = ""
+    is_done: bool = False
+
+    def lost_reply(self) -> Exception:
+        """Return the error of a point that has happened, but whose reply is lost."""
+        kinds: dict[str, type[Exception]] = {"statement": CommitUnknown, "call": TimedOut}
+        return kinds.get(self.kind, TimeoutError)("the reply was lost")
+
+
+class Watcher(Protocol):
+    """The run that hears of the points."""
+
+    def is_watching(self) -> bool:
+        """Return whether the running process is one of the application."""
+
+    def around(self, point: Point) -> contextlib.AbstractContextManager[None]:
+        """Surround a point, in its thread. This may block, and raise the error of a fault."""
+
+    def on_mail(self, message: Any) -> None:
+        """Handle a message of Django that was sent."""
+
+    def on_escape(self, what: str) -> None:
+        """Handle that the code has done something that the proof cannot follow."""
+
+
+@dataclass
+class _Transaction:
+    ending: Access = field(default_factory=Access)
+    changed: set[tuple[str, str] | bytes] = field(default_factory=set)
+    began_with_savepoint: bool = False
+
+
+_current: Final[ContextVar[Point | None]] = ContextVar("point", default=None)
+
+
+def current_point() -> Point | None:
+    """Return the point within which the calling code runs, also on the loop of a client."""
+    point = _current.get()
+    return None if point is None or point.is_done else point
+
+
+def own_place() -> str:
+    """Return the innermost line of the application that is running, or ""."""
+    for frame, line in traceback.walk_stack(sys._getframe()):
+        if frame.f_globals.get("__name__") == "quorate.sim.scheduler":  # below it is the test that began the proof
+            break
+        if _is_own_code(path := frame.f_code.co_filename):
+            return _place(path, line)
+    return ""
+
+
+def _awaiting_place() -> str:
+    """Return the line at which a coroutine waits, for the statement that a library runs for it in another thread."""
+    place, process = "", _running_incarnation()
+    for task in [task for loop in (process.loops if process else ()) for task in asyncio.all_tasks(loop)]:
+        waiting: Any = task.get_coro()
+        while frame := getattr(waiting, "cr_frame", None):
+            place = _place(path, frame.f_lineno) if _is_own_code(path := frame.f_code.co_filename) else place
+            waiting = waiting.cr_await
+    return place
+
+
+def _place(path: str, line: int) -> str:
+    short = os.path.relpath(path)
+    return f"{os.path.basename(path) if short.startswith('..') else short}:{line}"
+
+
+def has_django() -> bool:
+    """Return whether a Django project is loaded."""
+    return "django.apps" in sys.modules and bool(sys.modules["django.apps"].apps.ready)
+
+
+class Points(contextlib.ExitStack):
+    """Reports points to `watcher` until it is closed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.watcher: Watcher | None = None
+        self.tables = Tables()
+        self._transactions: dict[object, _Transaction] = {}
+        for name in ("execute", "executemany", "executescript"):
+            self.wrap(dbapi.Cursor, name, self._execute)
+        self.wrap(
+            Database, "_run", lambda call, sql, text: call() if _is_joined(sql) else self._statement(call, sql, text)
+        )
+        self.wrap(Database, "close", self._close)
+        self.wrap(Database, "_join", self._join)
+        self.wrap(Database, "blobopen", self.escaping("opens a blob, whose reads and writes are not points"))
+        for name in ("run", "run_direct"):
+            self.wrap(Loop, name, self._call)
+        for name in ("read", "write"):
+            self.wrap(RemoteExecutor, name, functools.partial(self._command, name))
+        for name in ("locmem", "smtp", "console", "dummy") if has_django() else ():
+            self.wrap(
+                pkgutil.resolve_name(f"django.core.mail.backends.{name}:EmailBackend"), "send_messages", self._mail
+            )
+
+    def replace(self, owner: object, name: str, value: object) -> None:
+        """Set an attribute until the end."""
+        if name in vars(owner):
+            self.callback(setattr, owner, name, vars(owner)[name])
+        else:
+            self.callback(delattr, owner, name)
+        setattr(owner, name, value)
+
+    def wrap(self, owner: object, name: str, hook: Callable[..., Any]) -> None:
+        """In the processes of the application, pass each call of a function to a hook, with its arguments."""
+        real = getattr(owner, name)
+
+        @functools.wraps(real)
+        def wrapper(*args: Any, **options: Any) -> Any:
+            if self.watcher is None or not self.watcher.is_watching():
+                return real(*args, **options)
+            return hook(functools.partial(real, *args, **options), *args)
+
+        self.replace(owner, name, wrapper)
+
+    def escape(self, what: str) -> Exception:
+        """Take the verdict from the proof, and return the error to raise."""
+        what = f"{own_place() or 'the code'} {what}"
+        if self.watcher is not None:
+            self.watcher.on_escape(what)
+        return UsageError(what)
+
+    def escaping(self, what: str, is_safe: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
+        """Return a hook that refuses calls."""
+
+        def hook(call: Callable[[], T], *args: object) -> T:
+            if not is_safe(*args):
+                raise self.escape(what)
+            return call()
+
+        return hook
+
+    def visit(self, point: Point, call: Callable[[], T]) -> T:
+        """Make a call as a point, unless it is part of another one."""
+        if current_point() or self.watcher is None or not self.watcher.is_watching():
+            return call()
+        point.place = own_place() or _awaiting_place()
+        with _within(point), self.watcher.around(point):
+            try:
+                return call()
+            except Exception as error:
+                point.error = "" if isinstance(error, StopAsyncIteration) else type(error).__name__
+                raise
+
+    def end_work(self, tx: Any, point: Point) -> None:
+        """Visit the end of a job or step, at which its transaction commits."""
+        if tx is not None:
+            point.access.writes |= {SERVICES, ALL_KEYS}
+        for participant in tx.participants.values() if tx else ():
+            if (sql := getattr(participant, "connection", None)) and (own := self._transactions.pop(sql._file, None)):
+                point.access.add(own.ending)
+                point.committed |= own.changed
+        self.visit(point, bool)
+
+    def _check_own(self, loop: Any) -> None:
+        if getattr(loop._loop, "incarnation", None) is not _running_incarnation():
+            raise self.escape(_FOREIGN)
+
+    def _execute(self, call: Callable[[], T], cursor: Any, text: str, *_: object) -> T:
+        if not isinstance(cursor.connection, Database) or not isinstance(text, str):
+            return call()
+        return self._statement(call, cursor.connection, text)
+
+    def _close(self, call: Callable[[], T], sql: Any) -> T:
+        if sql._refusal is None and sql._file in self._transactions and not _is_joined(sql):
+            return self._statement(call, sql, "ROLLBACK")
+        return call()
+
+    def _join(self, call: Callable[[], T], sql: Any, _step: object) -> T:
+        self._transactions.setdefault(sql._file, _Transaction()).ending.writes.add(SERVICES)
+        reading = Reading("select", set()) if sql._driver else Reading("begin", {"immediate"})
+        return self._statement(call, sql, "adds a job or a run to its transaction", reading)
+
+    def _statement(self, call: Callable[[], T], sql: Any, text: str, reading: Reading | None = None) -> T:
+        if current_point() or sql._refusal is not None:
+            return call()
+        self._check_own(sql._file.session.runner)
+        read, driver, is_joined = reading or Reading.of(text), sql._driver, _is_joined(sql)
+        own = self._transactions.setdefault(sql._file, _Transaction())
+        own.began_with_savepoint |= read.verb == "savepoint" and not sql.in_transaction
+        level = driver and (driver.tx or driver).level
+        has_snapshot = level != "read committed" and (sql.in_transaction or is_joined or read.verb != "select")
+        now, later = self.tables.accesses(read, has_snapshot=has_snapshot, has_level=bool(level))
+        point = Point(
+            "statement", text, now, verb=read.verb, subjects={read.target} if read.target else self.tables.of(read)
+        )
+        is_end = read.verb in ("commit", "rollback", "release")
+        is_idle = is_end and not (own.ending.writes or own.ending.reads)
+        if read.is_local or is_idle or (read.verb == "release" and not own.began_with_savepoint):
+            with _within(point):
+                return call()
+        own.ending.add(later)
+
+        def run() -> T:
+            has_failed = True
+            try:
+                result, has_failed = call(), False
+                row_count = getattr(result, "_rowcount", 1)
+                if read.target and (row_count or getattr(result, "_next_row", None)):
+                    own.changed.add((sql.name, read.target))
+                    point.is_joined = is_joined
+                return result
+            finally:
+                has_ended = not is_joined and (sql._refusal is not None or not sql.in_transaction)
+                if has_ended or has_failed or is_end:
+                    now.add(own.ending)
+                if has_ended:
+                    self._transactions.pop(sql._file, None)
+                    point.committed = set() if has_failed or read.verb == "rollback" else own.changed
+
+        return self.visit(point, run)
+
+    def _call(self, call: Callable[[], T], loop: Loop, work: Any) -> T:
+        self._check_own(loop)
+        modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(sys._getframe()))
+        caller = next((one for one in modules if not one.startswith((__name__, "quorate.api"))), "")
+        name = getattr(work, "__qualname__", "the next item")
+        if caller.startswith(_PLUMBING) or name == "SyncDatabase._enter" or loop.is_current:
+            return call()
+        point = Point("call", name)
+
+        def run() -> T:
+            try:
+                return call()
+            finally:
+                if not point.verb:  # a background task may have sent its command
+                    point.access.writes.add(SERVICES)
+
+        return self.visit(point, run)
+
+    def _command(self, verb: str, call: Callable[[], T], _executor: object, args: list[bytes], *_: object) -> T:
+        point = current_point()
+        if point is None or point.kind != "call":
+            return call()
+        named = named_keys(Command(0, [args[0].upper(), *args[1:]]))
+        keys = [key for key in named if not key.startswith(b"quorate:") and not args[0].startswith(_LOCK_COMMANDS)]
+        names = [key.decode(errors="backslashreplace") for key in keys]
+        (point.access.reads if verb == "read" else point.access.writes).update(f"key {name}" for name in names)
+        is_wide = not named or any(word in args[0].upper() for word in (b"SCAN", b"EXEC", b"EVAL", b"FCALL", b"SORT"))
+        (point.access.writes if is_wide else point.access.reads).add(ALL_KEYS)
+        if is_wide or len(keys) < len(named):
+            point.access.writes.add(SERVICES)
+        if keys:
+            point.text = " ".join([args[0].decode().removeprefix("QUORATE."), *dict.fromkeys(names)])
+        point.verb = "write" if point.verb == "write" else verb
+        point.subjects.update(names)
+        point.committed.update(keys if verb == "write" else ())
+        return call()
+
+    def _mail(self, _call: object, _backend: object, messages: list[Any]) -> int:
+        assert self.watcher is not None, "it is watching"
+        sent = [message for message in messages if message.recipients()]
+        for message in sent:
+            point = Point("outside", f"mail to {', '.join(message.recipients())}: {message.subject}", verb="mail")
+            self.visit(point, functools.partial(self.watcher.on_mail, message))
+        return len(sent)
+
+
+@contextlib.contextmanager
+def _within(point: Point) -> Iterator[None]:
+    token = _current.set(point)
+    try:
+        yield
+    finally:
+        point.is_done = True
+        _current.reset(token)
+
+
+def _is_joined(sql: Any) -> bool:
+    return hasattr(sql, "_owner") or hasattr(sql, "finish_rows")

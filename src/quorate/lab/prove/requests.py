@@ -1,0 +1,313 @@
+"""Proves plain functions: `race` tries every order of their points, and `crash` a fault at each point."""
+
+import dataclasses
+import functools
+import inspect
+import re
+import sys
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import groupby
+from typing import Final
+
+from quorate.api import shared_client
+from quorate.kernel import SECOND
+from quorate.kernel.errors import UsageError
+from quorate.lab.prove.card import Card, Refutation
+from quorate.lab.prove.cures import explain, shown, title_of
+from quorate.lab.prove.fixtures import Fixtures
+from quorate.lab.prove.forks import Missing, NoVerdict, in_child
+from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
+from quorate.lab.prove.orders import Order, Orders
+from quorate.lab.prove.outcomes import Comparison, Outcome
+from quorate.lab.prove.source import RUN_COUNT, Scenario, call_plain, describe
+from quorate.lab.prove.stage import URL, Stage
+from quorate.lab.prove.stand_ins import StandIns
+from quorate.lab.prove.trial import FAULTS, INVARIANT
+
+SERIAL: Final = "the outcome is that of a serial order"
+ONCE_OR_NEVER: Final = "the request takes effect once, or not at all"
+ONCE: Final = "the request takes effect once"
+REAL_S_MAX: Final = 300
+
+_CRASH_CURE: Final = (
+    "commit the writes and their tasks in one transaction; "
+    "make what may be repeated check a unique key, and pass that key to outside systems"
+)
+Request = Callable[..., object]
+
+
+def race(
+    *requests: Request,
+    invariant: Request | None = None,
+    setup: Request | None = None,
+    outside: Mapping[str, Callable[[], object]] | None = None,
+    ignore: Sequence[str] = (),
+    runs: int = RUN_COUNT,
+    schedule: str | None = None,
+) -> Card:
+    """Run up to three functions at once, with their tasks, in every order of their statements: `race(a, b).check()`.
+
+    Each run begins with a copy of the test's rows, keys and objects, and changes none of them.
+
+    Args:
+        requests: Plain functions without arguments, except for `db`. A single one races with its tasks.
+        invariant: Called after each run; see `Scenario`, also for `setup`, `outside`, `ignore` and `runs`.
+        setup: Called once before the runs, in the simulation.
+        outside: Dotted name of a global → class of its stand-in.
+        ignore: What need not be as in a serial order, such as "shop_order.number".
+        runs: The verdict is "unknown" if the search needs more.
+        schedule: Replay only this order, as a card prints it.
+    """
+    scenario = Scenario(kind="race", invariant=invariant, setup=setup, outside=outside or {}, ignore=ignore, runs=runs)
+    return prove_requests(_title(requests), requests, scenario, schedule)
+
+
+def crash(
+    request: Request,
+    *,
+    retry: bool = False,
+    invariant: Request | None = None,
+    setup: Request | None = None,
+    outside: Mapping[str, Callable[[], object]] | None = None,
+    ignore: Sequence[str] = (),
+    runs: int = RUN_COUNT,
+    schedule: str | None = None,
+) -> Card:
+    """Kill the process of a function, and those of its tasks, at each statement: `crash(buy).check()`.
+
+    With `retry`, a request that has failed is made again, and must take effect exactly once. See `race` for the rest.
+    """
+    scenario = Scenario(
+        kind="crash", retry=retry, invariant=invariant, setup=setup, outside=outside or {}, ignore=ignore, runs=runs
+    )
+    return prove_requests(_title([request]), [request], scenario, schedule)
+
+
+def _title(requests: Sequence[Request]) -> str:
+    for one in requests:
+        if not callable(one) or inspect.iscoroutinefunction(one):
+            raise UsageError(f"a request must be a plain function, such as `lambda: buy(1)`, got {one!r}")
+    return ", ".join(
+        getattr(getattr(one, "func", one), "__name__", "request").replace("<lambda>", "request") for one in requests
+    )
+
+
+def prove_requests(
+    target: str, requests: Sequence[Request], scenario: Scenario, schedule: str | None, *, is_empty: bool = False
+) -> Card:
+    """Return the card of the kind "race" or "crash". The cluster begins empty, or with the fixtures of the test."""
+    is_race = scenario.kind == "race"
+    if not 1 <= len(requests) <= (3 if is_race else 1):
+        raise UsageError(
+            f"the kind {scenario.kind} needs {'one to three requests' if is_race else 'one'}, got {len(requests)}"
+        )
+    if inspect.iscoroutinefunction(scenario.invariant):
+        raise UsageError("the invariant of a plain function must be a plain function too")
+    claims = [] if "*" in scenario.ignore else [SERIAL if is_race else ONCE if scenario.retry else ONCE_OR_NEVER]
+    if not (claims := claims + [INVARIANT] * bool(scenario.invariant)):
+        raise UsageError('ignore=["*"] needs an invariant; otherwise nothing is checked')
+    plan = None if schedule is None else _plan_of(schedule, is_race=is_race)
+    card, fixtures = Card(target, scenario.kind, dict.fromkeys(claims, 0)), Fixtures(is_empty=is_empty)
+    while True:
+        try:
+            return in_child(lambda: _Proof(card, requests, scenario, fixtures).search(plan))
+        except Missing as missing:
+            fixtures.copy(fixtures.clients[missing.args[0]])
+        except NoVerdict as obstacle:
+            return dataclasses.replace(card, obstacle=str(obstacle))
+
+
+def _plan_of(schedule: str, *, is_race: bool) -> Plan:
+    if not is_race and (fault := re.fullmatch(r"(crash|drop|refuse)@(\d{1,4})", schedule)):
+        return Plan(fault=(fault[1], int(fault[2])))
+    parts = [re.fullmatch(r"(t?[\d.]+)x(\d{1,4})", part.strip()) for part in schedule.split(",") if schedule]
+    if not all(parts) or (parts and not is_race):
+        raise UsageError(f"a schedule must look like {'1x2,2x4,1x2' if is_race else 'crash@3'}, got {schedule!r}")
+    return Plan(tuple(part[1] for part in parts if part for _ in range(int(part[2]))))
+
+
+class _Proof:
+    def __init__(self, card: Card, requests: Sequence[Request], scenario: Scenario, fixtures: Fixtures) -> None:
+        self._card, self._scenario = card, scenario
+        self._requests = [functools.partial(call_plain, one, lambda: shared_client(URL)) for one in requests]
+        self._comparison = Comparison(scenario.ignore)
+        self._stage = Stage(fixtures)
+        self._stage.prepare(scenario)
+        self._stand_ins = StandIns(self._stage.points, scenario.outside)
+        self._stage.before.update(self._stand_ins.records())
+        self._references: list[Outcome] = []
+        self._notes: set[str] = set()
+        self._has_effect, self._ending = False, ""
+        # The requests, and "t" for tasks, that have failed in every run.
+        self._failing: dict[str, str] | None = None
+
+    def search(self, plan: Plan | None) -> Card:
+        card = self._card
+        try:
+            self._stage.warm_up(
+                in_child(functools.partial(self._perform, Plan(is_serial=True)), timeout_s=REAL_S_MAX).modules
+            )
+            (self._race if card.kind == "race" else self._crash)(plan)
+        except NoVerdict as obstacle:
+            card.obstacle = str(obstacle)
+        if not card.obstacle and not card.refuted:
+            for actor, error in (self._failing or {}).items():
+                card.obstacle = (
+                    card.obstacle or f"{'a task' if actor == 't' else title_of(actor)} fails in every run: {error}"
+                )
+            if not self._has_effect and not card.obstacle:
+                card.obstacle = f"no run has written or sent anything; {self._ending}"
+        if noisy := sorted(self._comparison.noisy):
+            names = ", ".join(noisy[:8]) + (f" and {len(noisy) - 8} more" if noisy[8:] else "")
+            self._notes.add(f"not compared, because they follow from time, chance or new ids: {names}")
+        card._remarks += [("note", note) for note in sorted(self._notes)]
+        return card
+
+    def _race(self, plan: Plan | None) -> None:
+        orders, serial = Orders(), self._serial_outcomes()
+        for beginning, sleepers in orders if plan is None else [plan[:2]]:
+            trace = self._run(Plan(beginning, sleepers))
+            wrong = self._compare(trace.outcome, self._references, serial) if SERIAL in self._card.tested else {}
+            schedule = ",".join(f"{actor}x{len(list(steps))}" for actor, steps in groupby(trace.order))
+            if self._judge(trace, wrong, schedule):
+                units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
+                is_serial = len(units) == len(set(units))
+                self._card._remarks += (
+                    [("note", "this order is serial, so the failure needs no race")]
+                    if is_serial
+                    else explain(trace.events, wrong)
+                )
+                return
+            if plan is None:
+                orders.learn(beginning, trace.moves)
+
+    def _serial_outcomes(self) -> Iterator[Outcome]:
+        """Yield the outcome of each order of whole requests and tasks."""
+        beginnings: deque[Order] = deque([()])
+        while beginnings:
+            trace = self._reference(beginning := beginnings.popleft())
+            for index, move in list(enumerate(trace.moves))[len(beginning) :]:
+                beginnings += [(*trace.order[:index], other) for other in move.ready if other != move.actor]
+            yield trace.outcome
+
+    def _reference(self, beginning: Order) -> Trace:
+        trace = self._run(Plan(beginning, is_serial=True))
+        repeated = self._run(Plan(beginning, is_serial=True, is_shifted=True))
+        if [one.place for one in trace.points] != [
+            one.place for one in repeated.points
+        ] and self._card.tested.keys() != {INVARIANT}:
+            raise NoVerdict(
+                "the code takes another path some seconds later, or with other random numbers; "
+                'fix that choice in the test, or use an invariant with ignore=["*"]'
+            )
+        self._comparison.learn(trace.outcome, repeated.outcome)
+        return trace
+
+    def _compare(self, outcome: Outcome, known: list[Outcome], more: Iterator[Outcome]) -> dict[str, str]:
+        """Return how an outcome differs from the nearest right one. Further ones are run only if none fits."""
+        while True:
+            nearest = min((self._comparison.differences(outcome, one) for one in known), key=len, default=None)
+            if nearest == {} or (another := next(more, None)) is None:
+                return nearest or {}
+            known.append(another)
+
+    def _crash(self, plan: Plan | None) -> None:
+        calm = self._reference(())
+        if self._failing or self._judge(calm, {}, ""):
+            return
+        faults = [("crash", index) for index, point in enumerate(calm.points) if point.kind != "start"]
+        # After an error the code may take another path on purpose, so only an invariant can judge it.
+        for index, point in enumerate(calm.points) if self._scenario.invariant else ():
+            names = (
+                ("drop", "refuse")
+                if point.kind == "outside"
+                else ("drop",)
+                if point.committed and point.kind != "end"
+                else ()
+            )
+            faults += [(name, index) for name in names]
+        for name, index in faults if plan is None else [plan.fault] * bool(plan.fault[0]):
+            trace = self._run(
+                Plan(calm.order[: index + 1], is_serial=True, fault=(name, index), has_retry=self._scenario.retry)
+            )
+            self._card.faults[name] += 1
+            may_vanish = not self._scenario.retry and trace.order[index][0] != "t"
+            right = [_effects(calm.outcome), *[self._stage.before] * may_vanish]
+            wrong = self._compare(_effects(trace.outcome), right, iter(())) if name == "crash" else None
+            if wrong:
+                wrong = self._comparison.differences(_effects(trace.outcome), right[0])
+            if self._judge(trace, wrong, f"{name}@{index}"):
+                self._card._remarks.append(("cure", _CRASH_CURE))
+                return
+
+    def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
+        """Count a run, and return whether it refutes."""
+        card = self._card
+        findings = {claim: "; ".join(list(wrong.values())[:4]) for claim in card.tested if wrong is not None}
+        if self._scenario.invariant or trace.violation:
+            findings[INVARIANT] = trace.violation
+        for claim, violation in findings.items():
+            card.tested[claim] = card.tested.get(claim, 0) + 1
+            if violation:
+                card.refuted[claim] = Refutation(violation, schedule, list(_story(trace)))
+        return bool(card.refuted)
+
+    def _run(self, plan: Plan) -> Trace:
+        if self._card.run_count >= self._scenario.runs:
+            raise NoVerdict(f"the search was cut after {self._scenario.runs} runs; raise `runs`, or prove less at once")
+        trace = in_child(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
+        self._card.run_count += 1
+        self._card.simulated_s += trace.simulated_s
+        self._notes |= trace.notes
+        self._has_effect |= (
+            any(one.committed or one.kind == "outside" or one.verb == "write" for one in trace.points)
+            or _effects(trace.outcome) != self._stage.before
+        )
+        self._ending = "; ".join(
+            f"{title_of(one.actor)} {one.point.text}" for one in trace.events if one.point.kind == "end"
+        )
+        errors = {
+            actor[0]: error for actor, error in trace.errors.items() if actor[0] != "t" or not self._scenario.invariant
+        }
+        self._failing = {
+            actor: error for actor, error in errors.items() if self._failing is None or actor in self._failing
+        }
+        return trace
+
+    def _perform(self, plan: Plan) -> Trace:
+        """Make one run, in a process that ends afterwards."""
+        stage, modules, began = self._stage, set(sys.modules), self._stage.world.now
+        if plan.is_shifted:
+            stage.shift()
+        run = Interleaving(stage, self._requests, plan)
+        stage.run(run.main())
+
+        def judge() -> None:
+            run.trace.outcome.update([*stage.stored.records(db := shared_client(URL)), *self._stand_ins.records()])
+            known = {"db": db, "results": run.results, **self._stand_ins.systems}
+            try:
+                if invariant := self._scenario.invariant:
+                    answer = invariant(**{name: known[name] for name in inspect.signature(invariant).parameters})
+                    if answer is not None and not answer:
+                        run.trace.violation = f"the invariant returned {answer!r}"
+            except BaseException as error:  # noqa: BLE001  (`pytest.fail` raises no Exception)
+                run.trace.violation = describe(error)
+
+        stage.call("judge", judge)
+        run.trace.simulated_s = (stage.world.now - began) / SECOND
+        run.trace.modules = [name for name in sys.modules if name not in modules]
+        return run.trace
+
+
+def _effects(outcome: Outcome) -> Outcome:
+    return Counter({record: count for record, count in outcome.items() if not record.subject.startswith("result ")})
+
+
+def _story(trace: Trace) -> Iterator[tuple[float, str, str, str]]:
+    for actor, point, remark in trace.events:
+        text = shown(point) + (f": {point.error}" if point.error else "")
+        if remark:
+            text = f"waits: {shown(point)}" if remark == "waits" else f"FAULT: {FAULTS[remark]}"
+        if text:
+            yield 0.0, title_of(actor), point.place, text
