@@ -28,7 +28,7 @@ MODULES = (
     ".placement",
 )
 # Classes of these packages are described if a public function returns them, even if no module exports them.
-HANDLES = ("quorate.api", "quorate.client", "quorate.services", "quorate.sql")
+HANDLES = ("quorate.api", "quorate.client", "quorate.services", "quorate.sql", "quorate.workers")
 
 
 def is_ours(value: Any) -> bool:

@@ -2,8 +2,8 @@
 
 To add a limit, add its row to limits_page.txt. The text contains no values, only these references:
 
-    {store.limits:SCRIPT_BYTES_MAX}        a constant of a module below `quorate`; its name gives the unit
-    {store.limits:Limits.key_bytes_max}    the default of a field or parameter
+    {common.limits:SCRIPT_BYTES_MAX}        a constant of a module below `quorate`; its name gives the unit
+    {common.limits:Limits.key_bytes_max}    the default of a field or parameter
     {services:Client.lock()}               all defaults of a function or class, except empty ones
 """
 

@@ -486,9 +486,9 @@ MODULES = {
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
     "sql-documents": ("sqlvalues",),
-    "rdb": ("store.rdb", "api.transfer.rdb_files", "api.transfer.pieces"),
+    "rdb": ("store.rdb", "transfer.rdb_files", "transfer.pieces"),
     "restore": ("store.rdb", "store.commands.dumps"),
-    "json-lines": ("api.transfer.json_lines", "api.transfer.pieces", "store.rdb.elements"),
+    "json-lines": ("transfer.json_lines", "transfer.pieces", "store.rdb.elements"),
     "log": ("storage.blocks", "storage.scan"),
-    "snapshot": ("api.backups.node_files", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
+    "snapshot": ("backups.node_files", "storage.chunks", "store.state.checkpoint", "server.leaderless.layout"),
 }

@@ -33,7 +33,7 @@ def logins(monkeypatch, tmp_path):
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Access, "ask", lambda self, *_args, **_options: log_in(self.login))
-    monkeypatch.setattr("quorate.api.join_snapshots", lambda *_args, access: log_in(access))
+    monkeypatch.setattr("quorate.backups.joining.join_snapshots", lambda *_args, access, key: log_in(access))
     return found
 
 

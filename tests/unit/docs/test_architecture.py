@@ -84,7 +84,7 @@ def test_every_method_that_a_page_quotes_is_one_of_its_class(page: Path) -> None
 @pytest.mark.parametrize("world", ["sim", "runtime"])
 def test_a_world_does_not_know_what_it_runs(world: str) -> None:
     """Both worlds import the kernel, the interfaces and themselves: any program on an Env can run in them."""
-    allowed = {"kernel", "env", "deprecated", world}
+    allowed = {"kernel", "env", world}
     found = [
         f"{file.name}: {node.module}"
         for file in sorted((SOURCE / world).rglob("*.py"))
@@ -96,9 +96,9 @@ def test_a_world_does_not_know_what_it_runs(world: str) -> None:
 
 
 def test_the_picture_of_the_layers_shows_every_package() -> None:
-    """A new package needs its layer in the picture."""
-    picture = re.search(r"```text\n(.*?)```", (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8"), re.DOTALL)
-    assert picture
-    shown = set(re.findall(r"\w+", " ".join(line[:32] for line in picture.group(1).splitlines())))
+    """A new package needs its building and its layer in the pictures."""
+    house, layers = re.findall(r"```text\n(.*?)```", (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8"), re.DOTALL)
+    shown = set(re.findall(r"\w+", " ".join(line[:32] for line in layers.splitlines())))
     packages = sorted(file.parent.name for file in SOURCE.glob("*/__init__.py"))
     assert [name for name in packages if name not in shown] == []
+    assert [name for name in packages if name not in re.findall(r"\w+", house)] == ["deprecated"]

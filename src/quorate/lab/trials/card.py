@@ -58,10 +58,15 @@ def _strip_lines(result: TrialResult) -> list[Text]:
         (span.start_ns, span.end_ns or result.load_end_ns, letter)
         for span, letter in zip(result.spans, letters(result), strict=True)
     ]
+    strips = (
+        ("availability", bars(result.availability), "cyan"),
+        ("faults", spans_line(marked, step_ns=SECOND, width=width), "red"),
+        ("seconds", ruler(width), "dim"),
+    )
     return [
-        Text(f"{'availability':>14}  {bars(result.availability)}", style="cyan", no_wrap=True),
-        Text(f"{'faults':>14}  {spans_line(marked, step_ns=SECOND, width=width)}", style="red", no_wrap=True),
-        Text(f"{'seconds':>14}  {ruler(width)}", style="dim", no_wrap=True),
+        Text(f"{title:>14}  {strip[start : start + 60]}", style=style, no_wrap=True)
+        for start in range(0, max(width, 1), 60)  # one minute fits 80 columns
+        for title, strip, style in strips
     ]
 
 
