@@ -63,7 +63,7 @@ class _Follower:
     def receive(self, words: _Words, send: _Send) -> None:
         if writes := msgspec.msgpack.decode(words[1]):
             self._state.sync(words[1])
-        send(hiredis.pack_command((b"ACK", words[0])))
+        send(hiredis.pack_command((b"ACK", words[0])))  # type: ignore[arg-type]
         self._state.values.update(writes)
 
 
@@ -88,7 +88,7 @@ class _Leader:
         self._sent, self._waiting, self._number = self._waiting, [], self._number + 1
         writes = [words[1:3] for words, _ in self._sent if words[0] == b"SET"]
         data = msgspec.msgpack.encode(writes)
-        message = hiredis.pack_command((self._number, data))
+        message = hiredis.pack_command((self._number, data))  # type: ignore[arg-type]
         for follower in self.followers:
             follower.write(message)
         if writes:

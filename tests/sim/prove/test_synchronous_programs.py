@@ -68,7 +68,9 @@ def test_a_global_engine_and_app_run_through_restarts_and_seeds(prefix):
 def test_django_runs_through_restarts_and_seeds():
     races = Path(__file__).parents[3] / "examples" / "races"
     environment = {"DJANGO_SETTINGS_MODULE": "settings", "MARKET_DATABASE": f"{URL}/market", "PYTHONPATH": str(races)}
-    subprocess.run([sys.executable, __file__], env=os.environ | environment, check=True, timeout=300)
+    done = subprocess.run([sys.executable, __file__], env=os.environ | environment, check=False, timeout=300)
+
+    assert done.returncode == 0, "the assertions of `check` run in that process"
 
 
 def django_program(hang):
