@@ -7,7 +7,7 @@ import pytest
 from quorate.kernel import milliseconds
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.sim import World, make_env
-from quorate.store import Command
+from quorate.store import Command, KeyValueStore, MemoryBase
 from quorate.store.state import core
 
 
@@ -37,3 +37,10 @@ def test_peers_wait_for_a_leader_that_has_begun_a_costly_command(monkeypatch, me
         cluster = SimCluster(world, node_count=3)
         cluster.start()
         assert world.run(main()) == is_replaced
+
+
+def test_a_slow_script_is_announced_for_as_long_as_it_runs():
+    store, costs = KeyValueStore(MemoryBase()), []
+    store.on_slow = lambda: costs.append(store.command_element_count)
+    store.apply(1, 1, [Command(0, [b"EVAL", b"while true do end", b"0"])])
+    assert costs[0] < 60_000 < 240_000 < costs[-1]

@@ -242,7 +242,7 @@ class StoreCore(ABC, Generic[S]):
             if not self.is_querying:
                 self.admit()
                 self._entry_element_count += element_count
-            if count > SLOW_ELEMENT_COUNT >= self.command_element_count:
+            if count > SLOW_ELEMENT_COUNT:  # again and again, because peers wait only briefly after each call
                 self.on_slow()
         self.command_element_count = count
         self.element_count += element_count
