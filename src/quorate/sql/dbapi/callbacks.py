@@ -157,7 +157,7 @@ def tracer(callback: Function) -> Callable[[apsw.Cursor, str, Any], bool]:
             if length <= cursor.connection.limit(apsw.SQLITE_LIMIT_LENGTH):
                 text = cursor.expanded_sql
             else:
-                report(callback, DataError("Expanded SQL string exceeds the maximum string length"))
+                report(callback, sqlite3.DataError("Expanded SQL string exceeds the maximum string length"))
             try:
                 callback(text)
             except Exception as error:  # noqa: BLE001
