@@ -146,13 +146,17 @@ class _FloatSums(Aggregate):
     def regression(self, formula: Callable[[_Moments], float]) -> float | None:
         n, x, y, xx, yy, xy = self.known
         for new_y, new_x in zip(self.numbers[2 * n :: 2], self.numbers[2 * n + 1 :: 2], strict=True):
+            of_x, of_y = (x, new_x), (y, new_y)
             n, x, y = n + 1, x + new_x, y + new_y
             dx, dy, scale = new_x * n - x, new_y * n - y, 1 / (n * (n - 1) or 1)
             xx, yy, xy = xx + dx * dx * scale, yy + dy * dy * scale, xy + dx * dy * scale
-        # After an overflow this raises an error. After an infinite input, only some results are not numbers.
-        self.known = _Moments(
-            n, x, y, *(one if math.isfinite(one) else self.finite(math.inf) * 0 for one in (xx, yy, xy))
-        )
+            # An overflow is an error. After an infinite input, only some results are not numbers.
+            if not math.isfinite(xx + yy + xy):
+                for result, inputs in ((x, of_x), (xx, of_x), (y, of_y), (yy, of_y), (xy, of_x + of_y)):
+                    if math.isinf(result):
+                        checked(result, *inputs)
+                xx, yy, xy = (one if math.isfinite(one) else math.nan for one in (xx, yy, xy))
+        self.known = _Moments(n, x, y, xx, yy, xy)
         try:
             return self.finite(formula(self.known)) if n else None
         except ZeroDivisionError:
@@ -234,10 +238,10 @@ _add_regression("regr_avgx", lambda m: m.x / m.n)
 _add_regression("regr_avgy", lambda m: m.y / m.n)
 _add_regression("regr_slope", lambda m: m.xy / m.xx)
 _add_regression("regr_intercept", lambda m: (m.y - m.x * m.xy / m.xx) / m.n)
-_add_regression("regr_r2", lambda m: 1.0 if m.xx and not m.yy else m.xy * m.xy / (m.xx * m.yy))
+_add_regression("regr_r2", lambda m: 1.0 if m.xx and not m.yy else m.xy * m.xy / (m.xx and m.xx * m.yy))
 _add_regression("covar_pop", lambda m: m.xy / m.n)
 _add_regression("covar_samp", lambda m: m.xy / (m.n - 1))
-_add_regression("corr", lambda m: m.xy / math.sqrt(m.xx * m.yy))
+_add_regression("corr", lambda m: m.xy / math.sqrt(m.xx and m.yy and m.xx * m.yy))
 _add_bits("bit_and", operator.and_)
 _add_bits("bit_or", operator.or_)
 _add_bits("bit_xor", operator.xor)

@@ -39,7 +39,7 @@ UNITS: Final = {
     for word in words.split()
 }
 _PART: Final = re.compile(
-    r"(?P<sign>[-+]?) *+(?:(?P<clock>\d++:\d++(?::\d++)?)(?P<fraction>\.\d*+)?|(?P<years>\d++)-(?P<months>\d++)"
+    r"(?P<sign>[-+]?) *+(?:(?P<clock>\d++:\d*+(?::\d*+)?)(?P<fraction>\.\d*+)?|(?P<years>\d++)-(?P<months>\d++)"
     r"|(?P<amount>\d++\.?\d*+|\.\d++) *+(?P<unit>[a-z]*+))[\s,]*+",
     re.ASCII,
 )
@@ -111,7 +111,7 @@ def _part(match: re.Match[str], default_unit: str) -> tuple[list[str], Interval]
             raise invalid_input("interval", match.string, "22007")
         return [unit], _amount(match["amount"], unit)
     if match["clock"]:
-        fields = list(map(int, match["clock"].split(":")))
+        fields = [int(one or 0) for one in match["clock"].split(":")]
         hours, minutes, seconds = [0, *fields][-3:] if match["fraction"] else [*fields, 0][:3]
         fraction = round(float("0" + (match["fraction"] or "")) * SECOND_US)
         if minutes < 60 and seconds <= 60:

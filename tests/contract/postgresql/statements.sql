@@ -159,3 +159,6 @@ SELECT name FROM item HAVING true
 SELECT 1 FROM item ORDER BY count(*)
 SELECT label FROM shelf s WHERE EXISTS (SELECT 1 FROM item WHERE shelf = s.id HAVING count(*) > 2)
 SELECT left(version(), 11), pg_sleep(0.001), pg_sleep(-1), pg_sleep(NULL)
+SELECT INTERVAL '5:', INTERVAL '1 day 5:3:', INTERVAL '5::7'
+SELECT regr_avgy(1, x) FROM (VALUES (1e308::float8), (0), ('-Infinity')) t (x)
+SELECT corr(1, x), regr_r2(x, 1) FROM (VALUES ('-Infinity'::float8)) t (x)
