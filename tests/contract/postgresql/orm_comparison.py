@@ -10,7 +10,7 @@ import django
 from django.conf import settings
 from django.contrib.postgres import aggregates, fields, indexes, search
 from django.core.exceptions import FieldError
-from django.db import DataError, Error, connections, models, transaction
+from django.db import DataError, Error, IntegrityError, connections, models, transaction
 from django.db.models import functions
 from django.db.models.fields.json import KT
 from psycopg.conninfo import conninfo_to_dict
@@ -106,6 +106,14 @@ def outcome(program, alias, names):
     return repr(found)
 
 
+def depends_on_plan(program, own, expected):
+    """A join leaves open which of two failing rows is updated first, and how the copies of a row sort in a frame."""
+    if "shelf__item" not in program:
+        return False
+    kinds = {type(own), type(expected)}
+    return kinds == {DataError, IntegrityError} or (kinds == {str} and "RowRange" in program)
+
+
 def main(url, peer_url, seed, count):
     names, rng, answer_count = set_up(url, peer_url), random.Random(int(seed)), 0
     for number in range(int(count)):
@@ -118,6 +126,8 @@ def main(url, peer_url, seed, count):
             type(own) is type(expected) or expected.__class__.__name__ == "ProgrammingError"
         ):
             continue  # no project that ran on PostgreSQL has a statement that can never run there
+        if depends_on_plan(program, own, expected):
+            continue
         if own != expected and not (MAY_SKIP(program) and isinstance(expected, DataError)):
             pairs = [
                 pair

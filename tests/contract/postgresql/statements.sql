@@ -162,3 +162,4 @@ SELECT left(version(), 11), pg_sleep(0.001), pg_sleep(-1), pg_sleep(NULL)
 SELECT INTERVAL '5:', INTERVAL '1 day 5:3:', INTERVAL '5::7'
 SELECT regr_avgy(1, x) FROM (VALUES (1e308::float8), (0), ('-Infinity')) t (x)
 SELECT corr(1, x), regr_r2(x, 1) FROM (VALUES ('-Infinity'::float8)) t (x)
+SELECT id, sum(price / stock) FILTER (WHERE stock <> 0) OVER w, array_agg(10 / stock) FILTER (WHERE stock > 0) OVER w, max(name || 'x') FILTER (WHERE id > 1) OVER w FROM item WINDOW w AS (ORDER BY id ROWS 1 PRECEDING)

@@ -8,7 +8,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
 from quorate.sql.typed.overloads import choose
-from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.scopes import Scope, computed_once
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import (
@@ -208,7 +208,11 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
     """Compile an aggregate or a window function."""
     over, order = "", order_clause(call.order, scope)
     if call.condition is not None:
-        over = f" FILTER (WHERE {coerced(scope.value(call.condition), BOOL, what='FILTER').sql})"
+        condition = coerced(scope.value(call.condition), BOOL, what="FILTER").sql
+        over = f" FILTER (WHERE {condition})"
+        if call.window is not None and computed_once(condition) == condition:
+            # In a window, SQLite computes the arguments also for the rows that are left out, which may fail.
+            arguments = [one if one.stored else one.renamed(f"iif({condition}, {one.sql}, NULL)") for one in arguments]
     if call.window is not None:
         if call.is_distinct or call.order:
             raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
