@@ -106,12 +106,11 @@ def outcome(program, alias, names):
     return repr(found)
 
 
-def depends_on_plan(program, own, expected):
-    """A join leaves open which of two failing rows is updated first, and how the copies of a row sort in a frame."""
-    if "shelf__item" not in program:
-        return False
-    kinds = {type(own), type(expected)}
-    return kinds == {DataError, IntegrityError} or (kinds == {str} and "RowRange" in program)
+def with_total_order(program):
+    """A join in an annotation makes copies of a row, which its id alone would leave in any order."""
+    if "shelf__item" not in program or not program.startswith(("rows.annotate(x=", "rows.values(by=")):
+        return program
+    return re.sub(r"(order_by\(|, )'id'(?=[\])])", r"\1'id', 'shelf__item__id'", program)
 
 
 def main(url, peer_url, seed, count):
@@ -119,15 +118,15 @@ def main(url, peer_url, seed, count):
     for number in range(int(count)):
         if number % 50 == 0:
             fill(rng, names)
-        program = expand(rng, "program")
+        program = with_total_order(expand(rng, "program"))
         own, expected = outcome(program, "default", names), outcome(program, "peer", names)
         answer_count += isinstance(own, str) and own == expected
         if isinstance(expected, Exception) and (
             type(own) is type(expected) or expected.__class__.__name__ == "ProgrammingError"
         ):
             continue  # no project that ran on PostgreSQL has a statement that can never run there
-        if depends_on_plan(program, own, expected):
-            continue
+        if ".update(" in program and {type(own), type(expected)} == {DataError, IntegrityError}:
+            continue  # the plan decides which of two failing rows comes first
         if own != expected and not (MAY_SKIP(program) and isinstance(expected, DataError)):
             pairs = [
                 pair
