@@ -15,6 +15,7 @@ _CURES: Final = {
     f"and the condition in its filter; or save only your own columns, with update_fields; {_SERIALIZABLE}",
     "insert": f"add a unique constraint and catch IntegrityError, as get_or_create() does; "
     f"or first lock a common row with {_LOCK}; {_SERIALIZABLE}",
+    "lock": f"in both, first lock a common row with {_LOCK}, in one transaction with the write; {_SERIALIZABLE}",
     "write": "use one atomic call, such as cache.add(), cache.incr() or db.increment(); or use db.run() or db.lock()",
     "deadlock": 'lock rows in the same order everywhere, as with select_for_update().order_by("pk")',
     "early": "enqueue the task in transaction.on_commit(), or as part of the transaction with put_in()",
@@ -65,6 +66,12 @@ def _deadlock(events: Sequence[Event]) -> _Pair | None:
     return None
 
 
+def _cure_of(write: Point) -> str:
+    """F() cannot cure a delete, nor a constraint an insert that already tolerates conflicts."""
+    is_upsert = write.verb == "insert" and "on conflict" in write.text.lower()
+    return "lock" if is_upsert or write.verb in ("replace", "delete") else write.verb
+
+
 def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[_Pair]:
     """Yield each point with a write of another actor that it has not seen, ranked by the signs of a race."""
 
@@ -92,7 +99,7 @@ def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[_Pair
                 for end, later in own
                 for one in events[:end]
             )
-            cure = {"replace": "insert", "delete": "update"}.get(write.point.verb, write.point.verb)
+            cure = _cure_of(write.point)
             if first.actor[0] == "t" and write.actor[0] != "t" and not (changed and at > index):
                 cure = "early"
             elif not is_read or not (own or "mail" in subjects):
