@@ -18,7 +18,8 @@ _CURES: Final = {
     "lock": f"in both, first lock a common row with {_LOCK}, in one transaction with the write; {_SERIALIZABLE}",
     "write": "use one atomic call, such as cache.add(), cache.incr() or db.increment(); or use db.run() or db.lock()",
     "deadlock": 'lock rows in the same order everywhere, as with select_for_update().order_by("pk")',
-    "early": "enqueue the task in transaction.on_commit(), or as part of the transaction with put_in()",
+    "early": "enqueue the task as part of the transaction, with put_in() or the backend for Django's tasks; "
+    "transaction.on_commit() also ends this race, but a crash can then lose the task",
     "cache": f"change the cache in transaction.on_commit(), and fill it only while holding {_LOCK} or db.lock()",
     "split": f"make the statements one transaction that begins with {_LOCK}; {_SERIALIZABLE}",
 }
