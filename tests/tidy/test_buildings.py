@@ -4,6 +4,7 @@ import graphlib
 import inspect
 import subprocess
 import sys
+from pathlib import Path
 
 import grimp
 import pytest
@@ -28,6 +29,12 @@ def imports():
 
 def test_no_files_import_each_other_in_a_circle(imports):
     assert len(list(graphlib.TopologicalSorter(imports).static_order())) == len(imports) > 1000
+
+
+def test_no_import_is_hidden_from_that_check():
+    files = Path(__file__).parents[2].glob("src/**/*.py")
+
+    assert [file.name for file in files if 'import_module("quorate' in file.read_text(encoding="utf-8")] == []
 
 
 def test_no_module_is_hidden_by_an_old_path(imports):

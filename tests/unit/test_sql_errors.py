@@ -53,7 +53,8 @@ def test_a_script_keeps_the_class_of_its_error(db):
 
 
 def test_no_source_creates_a_bare_error_of_sqlite3():
-    source, created = Path(sql.__file__).parents[1], re.compile(r"sqlite3\.\w*Error\(")
+    """An error that only goes to `sys.unraisablehook` cannot be caught, and the tests of CPython compare its class."""
+    source, created = Path(sql.__file__).parents[1], re.compile(r"(?<!report\(callback, )sqlite3\.\w*Error\(")
     files = [*source.glob("sql*/**/*.py"), *source.glob("django/**/*.py")]
     assert [file.name for file in files if created.search(file.read_text("utf-8"))] == []
 

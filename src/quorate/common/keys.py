@@ -32,3 +32,7 @@ def cleanup_marker(prefix: bytes) -> bytes:
     """Return the key that a cleanup deletes in order to write below a prefix; see `store/cleanups.py`."""
     assert prefix.startswith(CLEANUP_PREFIXES), "only services and SQL clean up"
     return prefix + CLEANUP_SUFFIX
+
+
+ETCD_STATE: Final = b"etcd:state"
+"""A key of the system database. It exists if the etcd port was ever used, and changes with every revision."""

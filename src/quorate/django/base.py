@@ -14,6 +14,7 @@ from quorate.django import column_types
 from quorate.django.cursor import OrmCursor
 from quorate.django.db import base as serial
 from quorate.django.features import DatabaseFeatures
+from quorate.django.handlers import joining
 from quorate.django.introspection import DatabaseIntrospection
 from quorate.django.migration_lock import lock_migrations_of
 from quorate.django.operations import DatabaseOperations
@@ -49,6 +50,7 @@ class DatabaseWrapper(serial.DatabaseWrapper):
     introspection_class = DatabaseIntrospection
     ops_class = DatabaseOperations
     validation_class = DatabaseValidation
+    _joining = staticmethod(joining)  # for `with_atomic_rows`
     SchemaEditorClass = DatabaseSchemaEditor
     _default_transaction_mode = None
     _savepoint_allowed = BaseDatabaseWrapper._savepoint_allowed

@@ -18,7 +18,6 @@ from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, transaction
 
-from quorate.django.base import DatabaseWrapper
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts
 from quorate.sql import _joined_sources
@@ -51,8 +50,7 @@ def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Call
         with contextlib.ExitStack() as ending:
             ending.callback(_handler.reset, _handler.set((blocks, ending)))
             result = function(*args, **options)
-        wrappers = (transaction.get_connection(block.using) for block in blocks)
-        if inspect.iscoroutine(result) and any(isinstance(one, DatabaseWrapper) for one in wrappers):
+        if inspect.iscoroutine(result):
             result.close()
             raise UsageError("`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it")
         return result
@@ -66,7 +64,7 @@ def _entered(block: Any) -> Iterator[None]:
     with contextlib.ExitStack() as joined:
         ending = None
         is_outermost = (
-            isinstance(wrapper, DatabaseWrapper) and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
+            hasattr(wrapper, "_joining") and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
         )
         if handler and attempt and block in handler[0] and is_outermost and not wrapper._is_joined:
             try:

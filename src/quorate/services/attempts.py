@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import contextvars
-import importlib
 import math
 import os
 import sys
@@ -175,6 +174,14 @@ def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None
         elif not module.startswith("quorate."):
             above.append(module)
         layer = layer.__wrapped__
-    if blocks:  # by name, because this layer does not depend on Django
-        caller = importlib.import_module("quorate.django.handlers").joining(caller or function, blocks)
-    return caller or function
+    plain = caller or function
+
+    def call(*args: object, **options: object) -> T:
+        """Pass the blocks to our backend, if one of them uses it. Django may not be configured before the call."""
+        found = (sys.modules["django.db.transaction"].get_connection(block.using) for block in blocks)
+        joined: Callable[..., T] = next(
+            (one._joining(plain, blocks) for one in found if hasattr(one, "_joining")), plain
+        )
+        return joined(*args, **options)
+
+    return call if blocks else plain

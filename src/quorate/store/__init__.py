@@ -4,7 +4,7 @@ from quorate.common import queue_messages
 from quorate.common.backend import Backend, Change, KeyspaceInfo, NodeInfo, PeerInfo, keyspace_reply
 from quorate.common.caller import Answer, Caller
 from quorate.common.commands import Command, Hold, Watch, needs_format, transaction, transaction_parts
-from quorate.common.keys import GRANTED_PREFIX, prefix_end
+from quorate.common.keys import ETCD_STATE, GRANTED_PREFIX, prefix_end
 from quorate.common.limits import ARGUMENT_BYTES_MAX, Limits
 from quorate.common.reply import (
     NEEDS_LOG,
@@ -38,7 +38,6 @@ from quorate.store.backend import LocalBackend, MemberInfo, key_counters
 from quorate.store.command import BATCHES, COMMANDS, Batch, CommandSpec, all_keys, find, keys_of, known_name
 from quorate.store.commands import phantoms
 from quorate.store.commands.arguments import ScanOptions
-from quorate.store.commands.etcd import ETCD_STATE
 from quorate.store.commands.queues import queue_counts
 from quorate.store.commands.tenures import LAST_EPOCH, all_tenures, tenure_counts
 from quorate.store.commands.transactions import named_keys, needs_space

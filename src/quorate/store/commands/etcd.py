@@ -1,20 +1,16 @@
 """The commands of the etcd port. Their implementation (`store/etcd`) is imported when the first one arrives."""
 
 from functools import cache
-from importlib import import_module
-from typing import Final
 
 from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Handler, command
 from quorate.store.state.space import Space
 
-ETCD_STATE: Final = b"etcd:state"
-"""A key of the system database. It exists if the etcd port was ever used, and changes with every revision."""
-
 
 @cache
 def _handler() -> Handler:
-    execute: Handler = import_module("quorate.store.etcd").execute
+    from quorate.store.etcd import execute
+
     return execute
 
 

@@ -18,8 +18,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
-from quorate.common.keys import prefix_end
-from quorate.store.commands.etcd import ETCD_STATE
+from quorate.common.keys import ETCD_STATE, prefix_end
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.state.ordered_keys import keys_in_order
