@@ -53,7 +53,10 @@ _OF_REMOVED: Final = -2
 """The directory of a removed node in greetings. It gets no more entries, so only a greeting can tell it."""
 _REMOVED_COUNT_MAX: Final = 64
 _ALONE_SPAN: Final = seconds(10)
-_REMOVED: Final = "this node was removed from its cluster; stop it. To return, it needs a new id and an empty directory"
+_REMOVED: Final = (
+    "this node is not a member: it was removed from its cluster. Stop it. To return, it needs a new id and an empty "
+    "directory"
+)
 _LOST: Final = (
     f"{REPLACED}. A node that is new needs join = true. To begin a new cluster, stop all old nodes before you empty "
     "their directories"
