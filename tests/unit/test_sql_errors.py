@@ -29,6 +29,7 @@ def fails_with(name, function, *args):
     with pytest.raises(getattr(sql, name)) as caught:
         function(*args)
     assert isinstance(caught.value, getattr(sqlite3, name))
+    assert caught.value.__cause__ is not caught.value
     copy = pickle.loads(pickle.dumps(caught.value))
     assert (type(copy), copy.args, vars(copy)) == (caught.type, caught.value.args, vars(caught.value))
 

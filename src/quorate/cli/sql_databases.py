@@ -50,7 +50,7 @@ def opener(db: api.SyncDatabase | None, name: str, keyspace: str | None, access:
         try:
             yield lambda **own: stack.enter_context(closing(sql.open(source, name, **options | own)))
         except sqlite3.Error as cause:
-            raise sql.reported(cause) from cause
+            raise sql.reported(cause) from cause.__cause__
 
 
 @contextmanager

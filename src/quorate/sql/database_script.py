@@ -35,7 +35,7 @@ class Shell:
             if commits and isinstance(cause, sqlite3.IntegrityError) and self._connection.total_changes > changed_count:
                 # With FAIL, SQLite keeps the earlier rows. It also counts the rows of triggers that it has undone.
                 raise CommitUnknown(str(cause)) from cause
-            raise reported(cause) from cause
+            raise reported(cause) from cause.__cause__
 
     def commit(self) -> None:
         """Commit the open transaction, if there is one."""

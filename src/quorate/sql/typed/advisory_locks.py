@@ -95,7 +95,8 @@ class AdvisoryLocks:
                 try:
                     self._session.runner.run(lock.confirm(held))
                 except QuorateError as cause:
-                    raise to_sqlite(cause) from cause
+                    error = to_sqlite(cause)
+                    raise error from error.__cause__
             if held.has_ended:
                 return True
         return False
