@@ -19,8 +19,12 @@ from sqlalchemy.orm import Session
 
 import quorate
 import quorate.sql
+import quorate.sync
 from quorate.kernel.errors import UsageError
+from quorate.lab.campaigns import SimCluster
 from quorate.lab.prove import crash, race
+from quorate.lab.prove.fixtures import Fixtures
+from quorate.sim import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 soak = pytest.mark.soak
@@ -117,6 +121,15 @@ def test_a_lost_update_names_its_two_lines_and_leaves_the_fixtures_alone(connect
     )
     with connect() as query:
         assert query("SELECT n FROM stock") == [(5,)]
+
+
+def test_the_clients_of_an_earlier_simulation_are_not_fixtures():
+    """To copy their keys would wait forever."""
+    with World(1, patch=True) as world:
+        SimCluster(world, node_count=1).start()
+        db = world.run(world.result(world.host("web").launch_sync(quorate.sync.connect, "quorate://node-1:6379")))
+    assert not db._loop.is_closed
+    assert id(db) not in Fixtures(is_empty=True).clients
 
 
 def test_a_search_that_was_cut_does_not_hold():

@@ -29,6 +29,11 @@ def user_keys(db: SyncDatabase) -> Iterator[bytes]:
         yield from (item.key for item in db.scan(start=start, end=end))
 
 
+def _can_answer(db: SyncDatabase) -> bool:
+    """The clients of an earlier simulation are never closed, but nothing runs their loops."""
+    return "_inner" in vars(db) and not db._loop.is_closed and not hasattr(db._loop._loop, "incarnation")
+
+
 class Fixtures:
     """The clients that the test has open, and the content of those that the code has turned out to use."""
 
@@ -37,9 +42,7 @@ class Fixtures:
         self._databases: dict[str, bytes] = {}
         self._keys: dict[bytes, tuple[int, bytes]] = {}
         gc.unfreeze()  # frozen objects are not listed
-        self.clients = {
-            id(one): one for one in instances(SyncDatabase) if "_inner" in vars(one) and not one._loop.is_closed
-        }
+        self.clients = {id(one): one for one in instances(SyncDatabase) if _can_answer(one)}
         self._places = {
             id(one): [f"{host}:{port}" for host, port in getattr(one._inner.executor, "addresses", ())]
             for one in self.clients.values()
