@@ -67,10 +67,16 @@ def _deadlock(events: Sequence[Event]) -> _Pair | None:
     return None
 
 
-def _cure_of(write: Point) -> str:
-    """F() cannot cure a delete, nor a constraint an insert that already tolerates conflicts."""
+def _cure_of(write: Point, others: Sequence[Point]) -> str:
+    """Return the cure for a write that a reader has missed, given the reader's own later writes.
+
+    F() cures neither a delete nor write skew, in which the two change different rows. A constraint cannot cure an
+    insert that already tolerates conflicts.
+    """
+    rows = [(one.subjects, one.condition) for one in others if one.kind == "statement"]
+    is_skew = write.verb == "update" and rows and (write.subjects, write.condition) not in rows
     is_upsert = write.verb == "insert" and "on conflict" in write.text.lower()
-    return "lock" if is_upsert or write.verb in ("replace", "delete") else write.verb
+    return "lock" if is_skew or is_upsert or write.verb in ("replace", "delete") else write.verb
 
 
 def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[_Pair]:
@@ -100,7 +106,7 @@ def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[_Pair
                 for end, later in own
                 for one in events[:end]
             )
-            cure = _cure_of(write.point)
+            cure = _cure_of(write.point, [one.point for _, one in own])
             if first.actor[0] == "t" and write.actor[0] != "t" and not (changed and at > index):
                 cure = "early"
             elif not is_read or not (own or "mail" in subjects):

@@ -53,6 +53,8 @@ class Point:
     # What it does, such as "select" or "update", and to which tables or keys.
     verb: str = ""
     subjects: set[str] = field(default_factory=set)
+    # For an update: the condition that selects its rows, with its values.
+    condition: str = ""
     # The tables, as (database, table), and the keys whose changes it has made visible.
     committed: set[tuple[str, str] | bytes] = field(default_factory=set)
     # Whether it writes in the transaction of a job or step.
@@ -217,10 +219,10 @@ class Points(contextlib.ExitStack):
         if getattr(loop._loop, "incarnation", None) is not _running_incarnation():
             raise self.escape(_FOREIGN)
 
-    def _execute(self, call: Callable[[], T], cursor: Any, text: str, *_: object) -> T:
+    def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:
         if not isinstance(cursor.connection, Database) or not isinstance(text, str):
             return call()
-        return self._statement(call, cursor.connection, text)
+        return self._statement(call, cursor.connection, text, Reading.of(text, values))
 
     def _close(self, call: Callable[[], T], sql: Any) -> T:
         if sql._refusal is None and sql._file in self._transactions and not _is_joined(sql):
@@ -242,9 +244,8 @@ class Points(contextlib.ExitStack):
         level = driver and (driver.tx or driver).level
         has_snapshot = level != "read committed" and (sql.in_transaction or is_joined or read.verb != "select")
         now, later = self.tables.accesses(read, has_snapshot=has_snapshot, has_level=bool(level))
-        point = Point(
-            "statement", text, now, verb=read.verb, subjects={read.target} if read.target else self.tables.of(read)
-        )
+        subjects = {read.target} if read.target else self.tables.of(read)
+        point = Point("statement", text, now, verb=read.verb, subjects=subjects, condition=read.condition)
         is_end = read.verb in ("commit", "rollback", "release")
         is_idle = is_end and not (own.ending.writes or own.ending.reads)
         if read.is_local or is_idle or (read.verb == "release" and not own.began_with_savepoint):

@@ -5,7 +5,7 @@ written by the statement and by the end of its transaction, and "rows of T" only
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -23,6 +23,13 @@ _VOLATILE: Final = re.compile(r"advisory|nextval|setval")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
 
 
+def _condition_of(text: str, values: object) -> str:
+    before, _, condition = text.partition(" where ")
+    if isinstance(values, Mapping):
+        return f"{condition} {[value for name, value in values.items() if name.lower() in _WORD.findall(condition)]}"
+    return f"{condition} {list(values)[before.count('?') :] if isinstance(values, Sequence) else []}"
+
+
 @dataclass
 class Reading:
     """What the text of a statement shows."""
@@ -32,10 +39,11 @@ class Reading:
     words: set[str]
     # The table that it writes.
     target: str = ""
+    condition: str = ""
 
     @classmethod
-    def of(cls, sql: str) -> "Reading":
-        """Read a statement."""
+    def of(cls, sql: str, values: object = ()) -> "Reading":
+        """Read a statement with the values of its parameters."""
         text = " ".join(_COMMENTS.sub("", sql).lower().split())
         words = _WORD.findall(text) or [""]
         verb, target = words[0], _TARGET.search(_LOCKING.sub("", text))
@@ -45,7 +53,9 @@ class Reading:
             verb = "script"
         elif verb == "select" and _LOCKING.search(text):
             verb = "lock"
-        return cls("commit" if verb == "end" else verb, set(words), target[1] if target and verb != "select" else "")
+        table = target[1] if target and verb != "select" else ""
+        condition = _condition_of(text, values) if verb == "update" else ""
+        return cls("commit" if verb == "end" else verb, set(words), table, condition)
 
     @property
     def is_local(self) -> bool:
