@@ -3,6 +3,8 @@
 Outside lists, its place tells. In a list, an element is known by its name: its id, or else its first text or foreign
 key that no other element has. A changed element without its name looks exactly like a new one that has replaced it.
 That is a doubt, if the stored one has fields to pass on.
+
+An object that changes its id, or all its texts and half of its values, is a doubt too.
 """
 
 import itertools

@@ -2,6 +2,19 @@
 
 Where possible, PostgreSQL plays the scenario again and imitates the documented behaviour in one move, so that the rest is
 compared too. The other kinds change which transaction waits or fails, and end the comparison.
+
+The differences have these reasons:
+
+- An error undoes only its statement, because programs for `sqlite3` rely on that.
+- After a wait, a statement runs again on the new state. PostgreSQL checks again only the rows that it had found.
+- SQLite checks constraints on the snapshot, but the commit checks deferred foreign keys on the current state.
+- A serializable commit repeats its queries. PostgreSQL tracks what they have read, and also fails some transactions
+  whose results still hold.
+- Removing a parent waits because the other transaction may be moving the child away.
+- A statement locks its keys together, after it has run, which changes the order of waits and errors.
+- A deadlock over a row with several holders is found earlier, because PostgreSQL waits for one holder at a time.
+- A locking clause needs a query of tables, because only that shows which rows it has used.
+- Only referenced keys have locks of their own, which FOR KEY SHARE needs.
 """
 
 import itertools

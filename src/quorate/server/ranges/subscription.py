@@ -3,6 +3,10 @@
 The span is cut into stretches, each with the time up to which its changes were reported. That time is valid on every
 replica, and for both halves of a split, so a request can be repeated wherever the keys are now. The changes of a range
 are reported in the order of their commit times. There is no order between ranges.
+
+Each request is renewed every two election timeouts. An idle watch reads no keys, and its ranges sleep, apart from one
+log entry in each half of `history_s`. If keys change while a watch starts, or while their range is reshaped or elects a
+leader, the watch reads its keys in that range once.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 The node replays a small log itself, and commits it with its jobs and with other transactions. Otherwise the client
 takes the lock COMMIT, moves to the current version, and writes the pages: in ranges, for a longer log, and whenever the
 node has returned one. Other transactions go on meanwhile, and only their commits wait. See also `branches.py`.
+
+A transaction commits alone if it has over 500 rows, is in ranges, belongs to `db.transaction()`, or changes an index
+that needs a function or collation of the application.
 """
 
 import contextlib

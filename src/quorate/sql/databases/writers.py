@@ -4,6 +4,8 @@ They share the turn of the client. A client that writes without pause keeps the 
 commit is one request. A writer does not wait for the commit of the one before it: it begins on top of its changes, and
 all small transactions that end while a commit is in progress share the next one. If a commit fails, so does everything
 that was built on it.
+
+Such a writer gets no row, count or error until the commit before it has happened.
 """
 
 import asyncio
