@@ -1,7 +1,13 @@
 """Compare our linearizability checkers with Porcupine on the same generated histories.
 
-The user supplies a program around Porcupine; docs/checking.md describes its arguments and output. Its figure is the
+The user supplies a program around Porcupine, whose arguments and output are described below. Its figure is the
 CPU time of the check without reading and parsing, ours that of `check` on a parsed history. Both run on one core.
+
+The times are medians of three rounds. Porcupine has 5 s per history, and Quorate a million steps.
+
+The program is called as `BINARY MODEL SECONDS FILE...` with JSON lines. For each file it prints the verdict, and the
+processor seconds without and with reading. Its models should hash their states, or Porcupine is several times slower.
+`python -m benchmarks porcupine BINARY porcupine/test_data` uses Porcupine's published files.
 """
 
 import os

@@ -1,6 +1,11 @@
-"""Compare our verdicts with those that the tests of Elle and Jepsen expect; docs/checking.md has the command.
+r"""Compare our verdicts with those that the tests of Elle and Jepsen expect.
 
 Reads the output of `extract.clj`. Fails unless the differences are exactly those in `differences.txt`.
+
+With Clojure and both checkouts, run:
+
+    clojure tools/inline_cases/extract.clj elle/test/elle/{list_append,rw_register,closed_predicate}_test.clj \
+      jepsen/jepsen/test/jepsen/{checker_test,tests/*}.clj | python tools/inline_cases/compare.py
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Turns values into JSON and back, as their type annotations say. docs/services/values.md describes the format."""
+"""Turns values into JSON and back, as their type annotations say. `marks.py` describes the format."""
 
 from quorate.payloads.checks import check_type
 from quorate.payloads.reader import decode, decode_for_display

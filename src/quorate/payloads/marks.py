@@ -4,6 +4,15 @@ No float is written as 1e999, so no other value looks like a mark and nothing ne
 know marks refuses that number as out of range, whatever type it expects. It still passes a mark on as `msgspec.Raw`.
 
 A tree is parsed JSON in which that number is `MARK`.
+
+    [1e999,"float","inf"]             also "-inf" and "nan"
+    [1e999,"int","0x…"]               an integer of more than 4,300 characters
+    [1e999,"path","a/b"]              a Path
+    [1e999,"map",[[KEY,VALUE],…]]     a dict whose keys cannot be text
+    [1e999,"datetime","2026-10-25T02:30:00+01:00","Europe/Paris",1]
+        The time, the zone or null, and the fold; also "time". A reader with other rules for the zone keeps the instant.
+    [1e999,"type",["shop.Tipped","shop.Paid"],VALUE]
+        A class, and its bases up to the annotated one; without an annotation, all of them.
 """
 
 import math

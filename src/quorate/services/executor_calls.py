@@ -3,6 +3,9 @@
 Cancelling the task that awaits such a call leaves its thread running, and asyncio offers no way to learn when that
 ends. Any executor may be passed, so replacing the default one is not enough. Therefore a worker wraps `run_in_executor`
 of its event loop. The wrapper changes nothing for callers outside of the work.
+
+Each attempt can run 32 calls of `to_thread` at once, whatever the others do, unless the program sets a default
+executor.
 """
 
 import asyncio

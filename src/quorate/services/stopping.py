@@ -2,6 +2,10 @@
 
 A thread cannot be interrupted. Its work must not be handed on or undone while it runs, so the task that waits for it
 defers its cancellation, and the worker keeps its lease until the thread has ended.
+
+A stop that the cluster does not answer still uses no attempt if the cluster has had an election since, or if the client
+reaches it again within the lease. The cluster cannot tell such a stop from a crash during an election, so it forgives
+both, up to three times in a day for one job or run. The interrupted steps of a run resume together.
 """
 
 import asyncio

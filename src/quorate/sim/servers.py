@@ -1,4 +1,7 @@
-"""Ready-made servers for tests. Faults hit their hosts like any other."""
+"""Ready-made servers for tests. Faults hit their hosts like any other.
+
+Kafka has no fake, because tests would depend on what it gets wrong.
+"""
 
 import asyncio
 import contextlib

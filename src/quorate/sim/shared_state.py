@@ -1,4 +1,7 @@
-"""Finds the globals of a program that keep a connection, an event loop or a thread of a process that has ended."""
+"""Finds the globals of a program that keep a connection, an event loop or a thread of a process that has ended.
+
+The simulator never imports a module again, because libraries refuse to register tables and metrics twice.
+"""
 
 import ast
 import gc

@@ -5,6 +5,8 @@ runs at any moment. A thread runs until it blocks or is preempted, and continues
 lines of the program's own code are preempted: libraries fill caches, so their lines differ from run to run.
 
 Every blocking call is `Threads.block` with a condition, which the scheduler evaluates after each step.
+
+A switch between threads takes up to 0.1 ms of simulated time.
 """
 
 import _thread

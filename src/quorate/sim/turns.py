@@ -6,6 +6,13 @@ its next step. uvloop has the same cycle, but looks at sockets and timers after 
 
 No timer is moved and no callback overtakes another. The only choice is how long a turn takes, and any such choice is a
 schedule of a real loop on a busy machine. The time passes for all hosts together, so that none seems dead to another.
+
+A long turn lasts until a timer or packet that is close, a deadline, or the next tick of a periodic `call_later` or
+`call_at`; the constants below give the bounds. A deadline is a timeout, or a sleep that is followed by `.cancel()`, and
+its host must just have waited as long as the turn takes.
+
+A lookup of a name takes up to 20 ms. Other computation takes no time, except in busy waits: 10,000 readings of a clock
+in one step take 10 ms, polling with `sleep(0)` advances time after 10,000 callbacks, and a million are a `Livelock`.
 """
 
 import dis

@@ -2,6 +2,9 @@
 
 The name ends with a random part, so two imports never write into one copy. Each first deletes the other copies of its
 key, which are usually those of an interrupted import.
+
+`--prune` deletes such a leftover too. Otherwise it expires after a day, or under a `volatile` eviction policy no sooner
+than its key would. An unfinished sorted set looks like a hash.
 """
 
 import re

@@ -6,6 +6,9 @@ programs are killed, its failure is reported, and the process exits.
 
 A function that blocks the event loop or keeps the GIL would stop all of that. The supervisor finds most of these
 (`freezes.py`). For the others, the timer of `faulthandler` prints the stacks and ends the process.
+
+That timer fires 5 s plus `--grace` after a time limit, and the supervisor ends no frozen process within 3 s. With an
+embedded store or a fixed port for actors, the successor starts only after the old process has ended.
 """
 
 import asyncio

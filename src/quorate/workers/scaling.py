@@ -2,6 +2,9 @@
 
 A process is started as soon as the backlog needs it, and stopped only when it has not been needed for the whole idle
 time. So a load that comes and goes within that time changes nothing.
+
+The backlog is read every second, and the processes at most double at once. Jobs that a limit holds back need only one
+free place. Delays, retries, timers and schedules start a process 5 s early.
 """
 
 import math

@@ -3,6 +3,10 @@
 All use one load with the same round numbers, and the defaults of `simulate`. They were written before their first
 run, except for the one that ends in `_changed`.
 `python cases.py NAME [LAG_NS]` prints the first errors of 200 seeds, with the release that is on the path.
+
+Each test makes ten bursts of eight calls of 10 to 50 ms, half with a timeout of 0.1 s. Only Redis gets faults, and
+psycopg's connections are stand-ins. The bug of anyio's lock needs a new caller in the turn that cancels a waiter. In
+this load, a timeout would have to strike after a fifth of its delay, which would fail correct tests.
 """
 
 import asyncio

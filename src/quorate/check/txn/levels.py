@@ -7,6 +7,10 @@ Source: Adya 1999 (PL levels: read uncommitted to repeatable read, consistent vi
 al. 2013 (monotonic atomic view); Cerone, Bernardi & Gotsman 2015 and Cerone & Gotsman 2018 (read atomic, causal,
 parallel snapshot isolation, prefix, snapshot isolation as dependency graphs); Kingsbury & Alvaro 2020 (session and
 real-time variants, and the lattice).
+
+Adya's names, such as `PL-2.99`, work too. Monotonic-view, monotonic-snapshot-read and forward-consistent-view are
+decided only through other levels. Elle's view-serializable, session-serializable and 1SR are not supported.
+`--anomalies` and `--keys` are Elle's options, and its `wfr-keys?` is always on. The counts of cycles are lower bounds.
 """
 
 from collections.abc import Sequence

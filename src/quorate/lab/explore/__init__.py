@@ -1,4 +1,7 @@
-"""Systems that can be explored by name, each with a documented scope; also workers, checkpoints and diagrams."""
+"""Systems that can be explored by name, each with a documented scope; also workers, checkpoints and diagrams.
+
+To put a machine on the command line, decorate a function in this package with `@explorable`.
+"""
 
 # Each of these files adds its systems to the catalogue.
 from quorate.lab.explore import (

@@ -7,6 +7,8 @@ Servers exchange addresses as host names. Each process has its own hosts file, w
 the proxy between the two. So every ordered pair of servers has its own proxy, always on the same port.
 
 Source: ZooKeeper Programmer's Guide, "Consistency Guarantees"; Administrator's Guide for the settings.
+
+`sync` does not use a quorum, so a deposed leader could answer it.
 """
 
 from collections.abc import Sequence

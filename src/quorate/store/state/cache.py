@@ -1,4 +1,7 @@
-"""Tracks clean values: those that equal the last checkpoint and can be evicted from memory."""
+"""Tracks clean values: those that equal the last checkpoint and can be evicted from memory.
+
+When the cache is full or has 30,000 keys, a string enters it only at its second use.
+"""
 
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
