@@ -1,6 +1,13 @@
 """Build the release of the current commit into dist/, and test it as users install it. Uploads nothing.
 
-Run it through `make release`, which installs its tools and runs the checks first (docs/releases.md).
+Run it through `make release`, which installs its tools and runs the checks first (docs/releases.md). The steps:
+
+1. Set the number in `src/quorate/version.py`, date the first section of `CHANGELOG.md`, and commit.
+2. Run `make soak FRESH=1`, `make acceptance FRESH=1` and `make release`.
+3. Record the public names with `tools/surface.py record`, and the data with `tests/releases/stored.py` and
+   `tests/releases/third/sources.py`. Nothing in that data may expire before 2100. Add the release to the tests in
+   `tests/releases` and to the table in docs/releases.md.
+4. Tag the commit `vVERSION`, and publish `dist/`.
 """
 
 import argparse
@@ -82,7 +89,7 @@ def install_and_test(wheel: Path, target: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--compiled", action="store_true", help="also build a wheel with compiled checkers")
     is_compiled = parser.parse_args().compiled
     version = runpy.run_path(str(ROOT / "src" / "quorate" / "version.py"))["__version__"]

@@ -8,6 +8,56 @@ format, through the log of each group. Until then a new version writes nothing t
 Some settings also decide what a command means. Nodes compare them when they connect, and refuse each other if they
 differ. A cluster of the first release has one more, which like the initial format is passed to nodes that join.
 
+To change a format, raise `FORMAT` once per release. Declare new commands with `since=`, make new effects depend on
+`store.format`, and ask `links.version_of(peer)` before you send a new frame. Settings that change the meaning of
+commands belong in `Formats.settings`. A changed file gets a new number, a reader for the old one, and a row in
+docs/releases.md. List internal records below. This version reads data with or without each of them.
+
+Commits between the first two releases also used the number 1 with other meanings, so a converted checkpoint has the
+number 0 until the last entry of cf03c0e is applied. HyperLogLogs keep their first format if the system key
+`format:upgraded` exists.
+
+Format 3 (b6904740) added these records:
+
+- Joint commits have `QUORATE.DECIDE` and its reply in each session, the system keys `decision:ID`, `decided:` and
+  `decided:KEYSPACE`, and the group in a prepared part. Moves have the system key `moves`, and a fence row in ranges.
+- Queues have the keys `bundle:N`, with up to 32 jobs each. Workflows have `QUORATE.EXTEND`, the etcd port has
+  `PutEach`, and imports write the head of an unfinished sorted set.
+- The reference `[1e999,"object",ID,SIZE]` can replace a payload. A stored event with one begins with `@`.
+- SQL tables hold a lock in `sql:schema` during a large commit, with a journal. That is their own format 2.
+
+Format 4 added these:
+
+- Long commands are accepted, and scripts have new results and costs. The system key `short-of-space` limits what
+  scripts may write. The etcd port has `LeaseSetTime`.
+- Sorted sets outside of ranges have patches after the numbers of leaves. In streams, a delivery in the future has the
+  idle time 0.
+- The records of SQL commits end with transaction ids and row logs. They are empty before, and b6904740 ignores them.
+- Queues have shares of jobs, with negative numbers in the seat of a woken worker. They also have `QUORATE.QPUTAGAIN`,
+  `QUORATE.QEXCUSE`, `UNHEARD` in `QUORATE.RELEASE`, the keys `excused:` and `hung:`, and first deliveries in the reply
+  to a step.
+- In clusters founded with this format, the file `founding` (version 1) has the id of the cluster and the directories of
+  its founders. `extent` records where the log begins, and `identity.json` has a checksum of its formats.
+- Admissions have the system key `directories:admitted`, their list and the floors in `founding`, and `/NUMBER` after
+  the first nodes of a keyspace in ranges.
+- Only nodes that know this format get the frames of quotas and of the cluster's own backups, and the message `Keep`,
+  by which a backup keeps old versions in ranges.
+
+These are written in any format, because earlier releases ignore them:
+
+- A directory has checksums of pages, `has-state/`, the end of the log in `extent`, and a checksum in `routing.json`,
+  which holds the keyspaces of the last start. All have version 1.
+- The records of SQL commits end with their users. Entries and states of ranges end with the last admission.
+- Spares have the system keys `members:spares` and `members:replaced`.
+- Django's tasks have the field `exact`, and the JSON export of an etcd key has `expires_ms`.
+
+These do not depend on the format either:
+
+- A greeting has the directory -2 for a removed node.
+- An RPC request ends with a secret, and the record of an instance has `secret` and `pin`. Only `access.protect_calls`
+  requires them.
+- A reference replaces a result of a Django task above 4 MiB, and children of workflows can be named `@WORKERS{STEP}`.
+
 Source: the cluster version of CockroachDB.
 """
 
