@@ -4,6 +4,7 @@ python tools/configuration_page.py          writes the page
 """
 
 import inspect
+import json
 import textwrap
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -20,8 +21,7 @@ HEAD = """# Configuration
 
 <!-- Written by tools/configuration_page.py from the fields themselves: change them there. -->
 
-One node is described by one TOML file: `quorate serve --config node.toml`. Unknown keys are refused with
-a suggestion, and contradictory values are refused with the reason. Keys marked *Reloadable* change
+One node is described by one TOML file: `quorate serve --config node.toml`. Keys marked *Reloadable* change
 [without a restart](upgrades.md#change-settings).
 
 ```toml
@@ -48,13 +48,10 @@ http = "127.0.0.1:7180"
 `quorate init` [writes such files](deployment.md#create-a-cluster), with TLS and passwords. Strings may contain
 references, also where a number is expected: `node = "${env:NODE}"`. A missing or empty value is an error.
 
-| reference | is replaced by |
-|---|---|
-| `${env:NAME}` | an environment variable |
-| `${file:PATH}` | the content of a file without surrounding white space; a relative path starts at `${dir}` |
-| `${dir}` | the directory of the configuration file |
+`${env:NAME}` is an environment variable, `${dir}` the directory of the configuration, and `${file:PATH}` the content
+of a file without surrounding white space. A relative `PATH` starts at `${dir}`.
 
-[Files and paths](files.md) explains encodings, relative paths, and how to copy a cluster.
+See also [Files and paths](files.md).
 """
 
 TABLES: tuple[type, ...] = (
@@ -91,7 +88,12 @@ SHOWN_BELOW = (
     "eviction",
     "backups",
     "quotas",
+    "keyspaces",
+    "nodes",
 )
+
+# The keys of a keyspace that have a section of their own.
+KEYSPACE_TABLES = ("placement", "replication", "indexes")
 
 
 def comments_of(kind: type) -> dict[str, str]:
@@ -119,12 +121,12 @@ def shown(value: Any) -> str:
             return f"`{value}` ({value >> 20} MiB)"
         case str():
             return f'`"{value}"`'
-        case dict() | ():
-            return "empty"
+        case dict():
+            return "`{}`"
+        case tuple():
+            return f"`{json.dumps(value)}`"
         case None:
             return "none"
-        case msgspec.Struct():
-            return "see below"
         case _:
             return f"`{value}`"
 
@@ -148,8 +150,6 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
             "required" if field.required else shown(field.default if field.default is not msgspec.NODEFAULT else {})
         )
         name = field.type.__name__ if isinstance(field.type, type) else words_of(field.type)
-        if isinstance(field.type, type) and issubclass(field.type, msgspec.Struct):
-            name = "table"
         meaning = comments[field.name].replace("|", "\\|")
         if f"{kind.__name__.lower()}.{field.name}".removeprefix("config.") in RELOADABLE:
             meaning += " *Reloadable.*"
@@ -164,7 +164,8 @@ def page() -> str:
     parts = [HEAD, "## The node\n", *table_of(Config, skipped=SHOWN_BELOW)]
     for kind in TABLES:
         head, _, rest = (kind.__doc__ or "").partition(": ")
-        parts += [f"\n## {head}\n", rest[:1].upper() + rest[1:] + "\n", *table_of(kind)]
+        rows = table_of(kind, skipped=KEYSPACE_TABLES if kind is keyspaces.Keyspace else ())
+        parts += [f"\n## {head}\n", rest[:1].upper() + rest[1:] + "\n", *rows]
     return "\n".join(parts) + "\n"
 
 

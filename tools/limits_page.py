@@ -4,7 +4,6 @@ To add a limit, add its row to limits_page.txt. The text contains no values, onl
 
     {common.limits:SCRIPT_BYTES_MAX}        a constant of a module below `quorate`; its name gives the unit
     {common.limits:Limits.key_bytes_max}    the default of a field or parameter
-    {services:Client.lock()}               all defaults of a function or class, except empty ones
 """
 
 import importlib
@@ -18,7 +17,7 @@ from django.conf import settings
 
 TEMPLATE = Path(__file__).with_suffix(".txt")
 PAGE = Path(__file__).parents[1] / "docs" / "limits.md"
-REFERENCE = re.compile(r"\{([\w.]+):([\w.]+)(\(\))?\}")
+REFERENCE = re.compile(r"\{([\w.]+):([\w.]+)\}")
 
 
 def find(module: str, path: str) -> Any:
@@ -49,22 +48,9 @@ def shown(name: str, value: float) -> str:
     return f"{value:,}"
 
 
-def defaults(function: Any) -> str:
-    """Return the defaults that are numbers or texts, or tuples of them. The others turn a feature off."""
-    found = [
-        f"`{one.name}={one.default!r}`"
-        for one in inspect.signature(function).parameters.values()
-        if one.default and isinstance(one.default[0] if type(one.default) is tuple else one.default, int | float | str)
-    ]
-    if not found:
-        raise ValueError(f"{function} has no defaults to show")
-    return ", ".join(found)
-
-
 def replaced(reference: re.Match[str]) -> str:
-    module, path, is_call = reference.groups()
-    value = find(module, path)
-    return defaults(value) if is_call else shown(path, value)
+    module, path = reference.groups()
+    return shown(path, find(module, path))
 
 
 def page() -> str:

@@ -91,7 +91,7 @@ class Replication(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Index(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[keyspaces.NAME.indexes.NAME]: a secondary index over the JSON objects in a keyspace in ranges."""
+    """[keyspaces.NAME.indexes.NAME]: a secondary index over the JSON objects in ranges, built and dropped online."""
 
     # The indexed field; a dot selects a field of a nested object.
     field: str
@@ -110,8 +110,7 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Conflict rule for leaderless keyspaces: lww (the write with the newest timestamp wins), siblings (all concurrent
     # values are kept until a client resolves them), crdt, or merge:NAME for a function in [merges]. Default: lww.
     conflicts: str = ""
-    # Isolation level. Default: serializable on Raft, none on leaderless. An impossible level is refused with the
-    # reason.
+    # Isolation level. Default: serializable on Raft, none on leaderless.
     isolation: str = ""
     # Consistency. Raft: linearizable. Leaderless: eventual, or a guarantee for every session (a Redis connection, or a
     # session in Python): read-your-writes, monotonic-reads, monotonic-writes, writes-follow-reads; in Python also
@@ -167,7 +166,7 @@ class Keyspace(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Site(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[nodes.N]: the location of a node; copies are spread over data centres, zones and racks."""
+    """[nodes.N]: the location of a node, declared the same on all nodes."""
 
     # Data centre; replication between data centres is asynchronous unless the write level requires it.
     datacenter: str = ""

@@ -15,17 +15,17 @@ from quorate.server.config.signing import Signing
 
 
 class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[listen]: where this node listens, as host:port; port 0 takes any free port."""
+    """[listen]: where this node listens, as host:port; port 0 takes any free port, and "" disables a client port."""
 
     # Other nodes of the cluster.
     peer: str = "127.0.0.1:7100"
-    # Redis clients; "" disables the port.
+    # Redis clients.
     redis: str = "127.0.0.1:6380"
-    # Health, status, metrics and registered services over HTTP; "" disables the port.
+    # Health, status, metrics and registered services over HTTP.
     http: str = "127.0.0.1:7180"
-    # Registered services over DNS, UDP and TCP; "" disables the port.
+    # Registered services over DNS, UDP and TCP.
     dns: str = ""
-    # etcd clients, gRPC and JSON; needs the extra `etcd`. "" disables the port.
+    # etcd clients, gRPC and JSON; needs the extra `etcd`.
     etcd: str = ""
 
 
@@ -90,7 +90,7 @@ class Access(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """[limits]: each entry says what happens above the limit."""
 
-    # Client connections. Above: refused with Redis's "max number of clients reached".
+    # Client connections. Above: refused.
     client_count_max: int = 10_000
     # Connections of the etcd port. Above: the one that has been idle longest is closed, or else the new one.
     etcd_client_count_max: int = 2_000
@@ -194,7 +194,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     peers: dict[int, str]
     # The cluster's name; nodes of different clusters refuse each other.
     cluster: str = "quorate"
-    # true for a node that is added to a running cluster: it waits until it is added instead of creating a cluster.
+    # Wait to be added to a running cluster, instead of creating one.
     join: bool = False
     # Number of Raft groups over which the keys are spread, by hash slot; fixed when the cluster is created.
     # At most 1024. Idle groups use processor time too, and several hundred keep a core busy.
@@ -206,8 +206,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     audit: bool = False
     # Password that clients must send with AUTH, or its hash from `quorate security users hash`; "" for none.
     password: str = ""
-    # Password of the user `admin`, or its hash; the same on all nodes. This user may do everything, including changes
-    # of members and users (AUTH admin PASSWORD). "": there is no such user.
+    # Password of the user `admin`, or its hash; the same on all nodes. This user may do everything. "": there is no
+    # such user.
     admin_password: str = ""
     # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
     # shows them. Without `tls.http` it is sent unencrypted, so do not reuse another password.
@@ -218,12 +218,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lease_reads: bool = False
     # Accept Lua scripts on this node.
     scripts: bool = True
-    # Compress the log entries, snapshots and other messages that this node sends to peers: less traffic, more CPU time.
+    # Compress what this node sends to peers: less traffic, more CPU time.
     compress: bool = False
     listen: Listen = Listen()
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
-    # The service names that redis-py and other clients of Redis Sentinel may use, besides the name of the cluster.
+    # The service names that clients of Redis Sentinel may use, besides the name of the cluster.
     sentinel_names: tuple[str, ...] = ("mymaster", "master", "quorate")
     tls: TLS = TLS()
     access: Access = Access()
@@ -240,8 +240,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Functions that merge concurrent values (conflicts = "merge:NAME"): name → module:function, the same on
     # all nodes.
     merges: dict[str, str] = {}
-    # Names of keyspaces that may be declared, changed or removed although that hides stored keys. The keys stay on the
-    # disk, and return with the earlier declaration. Needed only for the start that makes the change.
+    # Names of keyspaces that may be declared, changed or removed although that hides stored keys. Needed only for the
+    # start that makes the change.
     allow_hidden_keys: tuple[str, ...] = ()
     eviction: Eviction = Eviction()
     backups: Backups = Backups()
