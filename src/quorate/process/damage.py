@@ -1,7 +1,8 @@
 """Sets the files of a damaged node aside, so that it rejoins with an empty directory.
 
 They may be the best copy that is left. So they stay in place until the other members have decided that they can do
-without them (`server/healing/petition.py`).
+without them (`server/healing/petition.py`). This covers bad sectors and every file that a node needs. A node never
+gives up the directory of another node or of a newer version, and it waits while `quorate cluster doctor` reads its own.
 """
 
 import asyncio

@@ -2,7 +2,8 @@
 
 The commit of an SQL database states its new size, so that limit is exact. For a bucket or a user, each node measures
 its own replicas, and adds what it has admitted since. Writes through other nodes count once they are measured.
-For ranges and leaderless keyspaces, it adds the measurements of all nodes (`keyspace_usage.py`).
+For ranges and leaderless keyspaces, it adds the measurements of all nodes (`keyspace_usage.py`). A command that stores
+more than it sends also counts fully only when it is measured. For about half a second, a new write may count twice.
 """
 
 import re
