@@ -19,6 +19,12 @@ Deviations  1. No tree is stored or rebuilt: see `index`.
             4. Two nodes with different topologies do not compare.
 Limits      Tolerates crashes and message faults, but no Byzantine nodes. Keys whose digests collide are left to read
             repair.
+
+A differing range is divided until a piece has at most 32 keys. Digests are not cryptographic. Further limits:
+
+- Keys that change during an exchange are left to the next cycle.
+- More than 256 differing keys with one hash are reported over several cycles.
+- A node that compares with two peers at once may receive a key twice.
 """
 
 from typing import assert_never

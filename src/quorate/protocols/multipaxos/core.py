@@ -9,7 +9,15 @@ client may already have been told that it failed. `in_primary_order` replaces su
 
 Persists    Promised(ballot), Voted(ballot, entries, commit index), SnapshotMarker.
 Source      Lamport 2001, "Paxos made simple", section 3; Howard, Malkhi & Spiegelman 2016, "Flexible Paxos".
-Deviations  See docs/protocols/paxos.md.
+Deviations  docs/protocols/paxos.md has those that users notice. The others follow.
+
+- Every node has all three roles, and only the proposer counts votes.
+- A candidate that is behind gets the chosen entries instead of a promise.
+- Acceptors ignore candidates while they have a leader, and a candidate promises itself last. So one returning node does
+  not depose the leader, but several can.
+
+For `in_primary_order`, each leader starts with an empty entry, and its commands are applied only while their slots are
+consecutive. `quorate lab museum run paxos-without-primary-order` shows what happens otherwise.
 """
 
 from collections.abc import Sequence

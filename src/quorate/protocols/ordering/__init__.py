@@ -14,6 +14,13 @@ A host calls `Propose`, `Read`, `Compact` and the others, and receives outputs. 
 A design whose `Promises` say so gives up rule 4 (`may_lose_writes`) or rule 5 (`has_stale_reads`).
 
 Source      Junqueira, Reed & Serafini 2011, section III (rule 3, primary order); Schneider 1990 (rules 1 and 2).
+
+To add a protocol:
+
+- Subclass `Replicator` or `BasicReplicator`, and keep the six rules above.
+- Add a line to `DESIGNS` in `protocols/ordering/designs.py`. The server, the simulator, comparisons and benchmarks now
+  run it, and test its `Promises`.
+- Give it a scope in `lab/explore/ordered.py`, marks in `lab/campaigns/marks.py`, and bugs in the museum.
 """
 
 from quorate.protocols.ordering.basic import BasicReplicator, first_entries

@@ -8,7 +8,16 @@ primary to keep the block.
 Messages    PrePrepare, Prepare, Commit, ViewChange, NewView, and those of `byzantine.Ledger`.
 Persists    The view, the blocks that it voted for, and prepared certificates, each before the vote that depends on it.
 Source      Castro & Liskov 1999, "Practical Byzantine Fault Tolerance" (sections cited as §n).
-Deviations  See docs/protocols/pbft.md.
+Deviations  docs/protocols/pbft.md has those that users notice. The others follow.
+
+- A quorum has ⌈(n+f+1)/2⌉ nodes, so that sizes other than 3f + 1 are safe.
+- Votes and certificates are persisted, so a restart is not one of the f faults.
+- There are no MACs, tentative execution or optimised reads. Reads go through the log.
+- A NewView contains only the ViewChanges, from which every node computes the blocks.
+- A node that is behind, or has left a view alone, gets blocks with their commit certificates.
+- The timeout starts at twice `election_timeout_ms` and doubles at most three times. Each stable checkpoint halves it.
+
+`crypto` has §2, `byzantine/ledger.py` has §4.1 and §4.3, and `core.py` has §4.2, §4.4 and §4.5.
 """
 
 from quorate.protocols.pbft.core import PBFT

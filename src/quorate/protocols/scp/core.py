@@ -8,7 +8,13 @@ an honest node.
 
 Persists    Its own statements and all offers of the current slot (Stated), and the records of the ledger.
 Source      Mazières 2016, "The Stellar Consensus Protocol: a federated model for internet-level consensus".
-Deviations  See docs/protocols/scp.md.
+Deviations  docs/protocols/scp.md has those that users notice. The others follow.
+
+- One signed `Commit` without counters replaces CONFIRM and EXTERNALIZE, and with them steps 5 and 6. A quorum of
+  signatures decides a slot.
+- Votes to commit start at h, not at the lowest permitted ballot. The greatest candidate wins; candidates are not
+  merged.
+- Leaders are drawn without weights. A slot whose first leader is down waits one heartbeat interval.
 """
 
 from collections.abc import Callable, Iterable, Sequence

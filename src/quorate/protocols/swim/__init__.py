@@ -1,4 +1,7 @@
-"""SWIM with Lifeguard: membership and failure detection. Source: Das et al. 2002; Dadgar et al. 2018."""
+"""SWIM with Lifeguard: membership and failure detection. Source: Das et al. 2002; Dadgar et al. 2018.
+
+`probing.py` has §3.1 of SWIM, `rumours.py` §4.1, `members.py` §4.2 and §4.3, and `suspicion.py` Lifeguard's timeouts.
+"""
 
 from quorate.protocols.swim.calls import Join, Leave, UpdateMetadata
 from quorate.protocols.swim.config import PROFILES, SwimConfig

@@ -15,6 +15,15 @@ Messages    Those of Raft, ShowView; in a chain also Forward, Ack, Resend, Renew
 Persists    The records of Raft. A witness keeps its view in a SnapshotMarker.
 Source      Alsberg & Day 1976; Liskov et al. 1991 (witnesses); Lin et al. 2008 (PacificA); van Renesse & Schneider
             2004; Terrace & Freedman 2009. Deviations: docs/protocols/primary-backup.md and chain.md.
+
+Chains deviate from the papers in these ways too:
+
+- The head repeats lost entries, and repairs all nodes when the chain changes. Any replica may become the head.
+- The node with the client's connection replies. It asks the tail for a log index and waits until it has applied that,
+  so each key has one version.
+- The reads of one iteration of the event loop share such a query. Scripts, transactions and scans conflict with every
+  key.
+- Conditional writes are evaluated in log order, so they are not refused while a key is being written.
 """
 
 from quorate.protocols.views.chain_reads import CRAQ, Chain
