@@ -1,4 +1,11 @@
-"""Logical and physical clocks: causal order of events, and bounded estimates of true time."""
+"""Logical and physical clocks: causal order of events, and bounded estimates of true time.
+
+The envelopes of these kinds have the following payloads:
+
+- `lamport`: `[counter, actor]`
+- `interval-tree-clock`: Bits: a leaf is 0 and its value; a node is 1, base, left, right. Counts are Elias gamma
+  numbers.
+"""
 
 from quorate.clocks.contexts import CausalContext
 from quorate.clocks.diagrams import to_svg, to_text

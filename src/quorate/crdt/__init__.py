@@ -1,4 +1,12 @@
-"""Conflict-free replicated data types (CRDTs) and operational transformation; each usable alone."""
+"""Conflict-free replicated data types (CRDTs) and operational transformation; each usable alone.
+
+The envelopes of these kinds have the following payloads:
+
+- `or-set`, `rw-set`, `or-map`, `mv-register`, flags: `[tree, [vector, dots beyond it], deferred removals]`. A tree is
+  `[0, [[actor, counter, payload]…]]` or `[1, [[key, tree]…]]`, ascending.
+- `bounded-counter`: `[[[giver, taker], rights]…]` and `[[actor, spent]…]`
+- `text`, `list`, `text-delta`: The columns in `crdt/sequence_codec.py`
+"""
 
 from quorate.crdt.base import CRDT, BadAmount, BadElement, BadValue, Element, NoActor, NotPresent, WrongCRDT
 from quorate.crdt.causal import Causal

@@ -193,7 +193,7 @@ class Causal(CRDT["Causal"]):
         return delta
 
     def to_bytes(self) -> bytes:
-        """Return an envelope with a MessagePack array: tree, context, deferred removals (docs/parts/envelope.md)."""
+        """Return an envelope with a MessagePack array: tree, context, deferred removals (see `quorate.crdt`)."""
         deferred = sorted(self._deferred, key=lambda entry: (_ordered(entry[0]), _parts(entry[1])))
         form = _Form(_to_form(self._tree), _parts(self._context), [(key, _parts(seen)) for key, seen in deferred])
         return Envelope[_Form](self.kind, 1, _Form).encode(form)

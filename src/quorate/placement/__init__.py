@@ -1,4 +1,25 @@
-"""Data placement: the owners of each key, and the data that moves when nodes are added or removed."""
+"""Data placement: the owners of each key, and the data that moves when nodes are added or removed.
+
+The envelopes of these kinds have the following payloads:
+
+- `ring`: `[nodes, virtual nodes, allocation, tokens in node order]`
+- `fixed-partitions`: `[nodes, spacing, position in nodes of each owner]`
+- `ranges`: `[nodes, replica count, [[start, owners]…]]`
+- `rendezvous`, `jump`, `modulo`: The nodes
+- `anchor`: `[nodes, capacity, removed buckets in order, buckets of the nodes]`
+- `maglev`: `[nodes, slot count]`
+- `bounded-load`: `[nodes, partition count, load factor]`
+- `directory`: `[ring, [[key, owners]…]]`
+
+Details of single placements:
+
+- Weighted rendezvous computes batches key by key, because a vectorised logarithm may differ in its last bit.
+- `BoundedLoad` limits partitions, not keys, so the placement depends only on its nodes.
+
+Jump and anchor find further owners by hashing again. Maglev takes the slot from the upper bits of the hash, so its
+plans are exact. Neighbouring fixed partitions have different owners where possible, and further copies may move
+needlessly.
+"""
 
 from quorate.kernel.deprecation import keep_old_names
 from quorate.placement.anchor import AnchorHash

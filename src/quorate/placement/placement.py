@@ -36,7 +36,7 @@ class Placement(ABC):
 
     # Identifies the type in comparisons.
     kind: ClassVar[str]
-    # The encoding of `_parts`. docs/parts/envelope.md describes it.
+    # The encoding of `_parts`. The docstring of the package describes it.
     _envelope: ClassVar[Envelope[Any]]
     # What errors call a value of this type.
     _noun: ClassVar[str] = "placement"

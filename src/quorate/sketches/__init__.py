@@ -1,4 +1,10 @@
-"""Probabilistic data structures: membership filters, counters, hash trees and set reconciliation."""
+"""Probabilistic data structures: membership filters, counters, hash trees and set reconciliation.
+
+The envelopes of these kinds have the following payloads:
+
+- `merkle`, `xor-tree`: `[depth, fanout, start, last, [[leaf, content]…]]`. The content is `[[key hash, digest]…]` or
+  the xor.
+"""
 
 from quorate.kernel.deprecation import keep_old_names
 from quorate.sketches.blocked import BlockedBloomFilter

@@ -3,6 +3,12 @@
 A moment is an action of a node: it wrote a vote, appended an entry to its log, began a checkpoint. An aim defines the
 faults that may follow within a few milliseconds. They are scheduled in the world's time, not applied inside the node's
 own step, so that the schedule of applied faults replays the run.
+
+Most bugs need a rare moment, which random faults almost never hit. Aims use only faults that the protocol promises to
+survive, and the correct code runs under all of them.
+
+Figure 8 of the Raft paper needs no prepared schedule. It is found by isolating leaders as they propose, while they send
+one entry at a time.
 """
 
 from collections.abc import Callable
