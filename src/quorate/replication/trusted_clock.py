@@ -5,6 +5,9 @@ trusted time is the median of the voters' clocks. A clock that has jumped ahead 
 node votes for the time that it trusted before. A step back counts at once, because it expires nothing.
 
 The reasons are in decision 0035.
+
+Between two middle votes, a clock that was not distrusted wins, then one that has run for 10 s, then one that is not
+behind the log, then the earlier one.
 """
 
 import logging

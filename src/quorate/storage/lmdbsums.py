@@ -11,6 +11,9 @@ durable.
 Older versions ignore this file, and may commit without it. So if the header is missing, damaged or outdated, all of
 `data.mdb` is checked by its structure and its rows, and the checksums are computed again. Once no older version can
 open the directory, the header is *final*: then one further commit can only be an interrupted one, and is undone.
+
+Before a write, the pages that lead to its keys and the lists of free pages are verified too. A crash while a compacted
+copy is renamed also causes the complete check. The header is final from cluster format 4 on.
 """
 
 import mmap

@@ -7,6 +7,14 @@ the group refuse the transaction from then on.
 Invariants  A gateway sends the decision of an id at most once. A record is removed only when all ranges have resolved
             their parts. Commit times increase in log order, so each state of the group matches one snapshot of all
             keyspaces in ranges (`decided_until`).
+
+The design rests on these choices:
+
+- Every write that a client may repeat commits in this way, so one table of sessions stays valid when keys move.
+- An abort raises one age limit for undecided transactions, so no record has to expire.
+- A commit that only sets strings needs no linearizable read, because the ranges compare the keys anyway.
+- The version of a key in ranges is its commit time, so rows keep their format.
+- With interval time, the gateway waits before the decision, because clients see the group's part at once.
 """
 
 from typing import Final

@@ -1,1 +1,15 @@
-"""Gives statements the meaning that they have in PostgreSQL, from the types of their columns and parameters."""
+"""Gives statements the meaning that they have in PostgreSQL, from the types of their columns and parameters.
+
+The design rests on these choices:
+
+- PostgreSQL's own query syntax is accepted only from the ORMs, whose forms are compared with the real server on
+  generated inputs.
+- Clients and nodes have the same functions and collations, with frozen Unicode tables. Together they are SQL format 2.
+- Decimals of up to 15 digits stay REAL, which keeps them exactly and lets SQLite compare them. All arithmetic is on
+  their text.
+- A statement is compiled for the schema that the client saw last, and again if that has changed. So types cost no
+  request.
+- A sequence is a row that a second connection updates, so that copies of the database have it.
+- Advisory locks are locks of the store. At the coordinator, their holder would keep everyone from the database lock,
+  itself included.
+"""

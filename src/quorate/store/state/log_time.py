@@ -6,6 +6,10 @@ convert the absolute times that they take and return. A sweep then gives their o
 written before the clock went wrong.
 
 All of this depends only on the log, and applies from format 3. The reasons are in decision 0035.
+
+A flag in the stamp causes a correction, so the first write after a start is already right. The sweep identifies keys by
+their versions, so values keep their format. An idle leader writes a `TICK` at least every hour, so that a gap is not
+mistaken for a step.
 """
 
 from typing import Final
