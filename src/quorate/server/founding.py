@@ -54,7 +54,7 @@ _OF_REMOVED: Final = -2
 _REMOVED_COUNT_MAX: Final = 64
 _ALONE_SPAN: Final = seconds(10)
 _REMOVED: Final = (
-    "this node is not a member: it was removed from its cluster. Stop it. To return, it needs a new id and an empty "
+    "this node was removed from its cluster, and is not a member; stop it. To return, it needs a new id and an empty "
     "directory"
 )
 _LOST: Final = (
