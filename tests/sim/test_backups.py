@@ -175,6 +175,18 @@ async def test_gaps_are_reported_and_never_bridged(bed: Bed, monkeypatch: pytest
     assert "has a gap" in next(bed.timeline.problems())
 
 
+@simulated()
+async def test_another_node_soon_continues_the_log_of_one_without_power(bed: Bed) -> None:
+    async with bed.following():
+        bed.cluster.hosts[0].power_cut()
+        await asyncio.sleep(1)
+        middle = await bed.run("INCR a", 100)
+        await bed.run("INCR a", 100)
+        await asyncio.sleep(5)
+    assert "gap" not in str(bed.lines)
+    assert [await bed.keys(bed.timeline.before(middle)), await bed.keys()] == [{"a": 100}, {"a": 200}]
+
+
 @simulated(node_count=1)
 async def test_only_changes_are_stored_and_damage_is_not_inherited(bed: Bed) -> None:
     await bed.run("MSET " + " ".join(f"k{at} {at}" for at in range(100)))

@@ -187,7 +187,7 @@ class Archiver:
         with closing(self._log_source):
             self._repository.claim(await self._log_source.describe())
             self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
-            tasks = [asyncio.create_task(self._archive(interval_s))]
+            tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
             try:
                 if self._newest is None:
                     await self.create()

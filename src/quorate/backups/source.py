@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import closing, suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from msgspec import Raw
@@ -31,6 +32,8 @@ SEGMENT_BYTES_MAX: Final = 256 << 20
 _RETRY_FOR: Final = seconds(15)
 _TIMEOUT_S: Final = 20.0
 _CHECKPOINT_TIMEOUT_S: Final = 120.0
+_WATCH_INTERVAL_S: Final = 0.5
+_WATCH_TIMEOUT_S: Final = 5.0
 
 
 class Relay(Protocol):
@@ -119,6 +122,29 @@ class Source:
             self.addresses = list(map(_node, dict.fromkeys([self.executor.env.node, *cluster.members])))
         self.history = cluster.history
         return cluster
+
+    async def watch(self) -> None:
+        """Keep all members ready to continue the log, and end a request to one that has died. A `Relay` needs neither.
+
+        A node keeps its newest entries only while it is asked, and a machine without power closes no connection.
+        """
+
+        async def visit(at: Address) -> None:
+            before = probes._connections.get(at)
+            with suppress(OperationError):
+                await probes.ask(at, "DESCRIBE", timeout_s=_WATCH_TIMEOUT_S)
+            if before is not None and not before.is_open:
+                probes._disconnect(at)
+                self._disconnect(at)
+
+        with closing(self.fork()) as probes:
+            while isinstance(self.executor, RemoteExecutor):
+                await asyncio.gather(*map(visit, self.addresses))
+                await asyncio.sleep(_WATCH_INTERVAL_S)
+
+    def _disconnect(self, at: Address) -> None:
+        if (connection := self._connections.pop(at, None)) is not None:
+            connection.close()
 
     async def cut(self, *option: str) -> int:
         """Return a time up to which the logs of the groups now hold all decisions; see `exports` for the option."""

@@ -1,6 +1,6 @@
 """QUORATE.BACKUP: streams the state and the committed log of a node's parts to a backup program.
 
-    DESCRIBE                   → `Description`
+    DESCRIBE                   → `Description`. The node keeps its newest entries for the next two minutes
     OPEN history part [since]  → `Opened`: a view of a part's state, or of its log after a position
     CUT history [ALL]          → a time: all groups have decided the joint commits up to it (see `store/decisions.py`).
                                  With ALL, it is after all acknowledged commits, which costs an entry in each range
@@ -136,6 +136,7 @@ class Exports:
             raise Refused("an audit log is backed up by copying the directory of a stopped node; see docs/backups.md")
         match args:
             case [b"DESCRIBE"]:
+                self.keep_recent()
                 return encode(await self._describe())
             case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
