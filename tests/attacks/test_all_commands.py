@@ -51,6 +51,7 @@ def test_a_user_without_rules_may_only_connect(secured):
                     eve.error = ""
                     await eve("", *call)
                     allowed += [] if "no permissions" in eve.error else [name.removeprefix("quorate.")]
+        allowed.remove("client|maint_notifications")  # redis-py sends it for every user when it connects
         assert set(allowed) <= {"acl|whoami", "keyspaces", "level", "probe", "status", "trace", "unwatch"}
 
 

@@ -41,7 +41,8 @@ def _names(text: str) -> frozenset[str]:
 
 
 _FOR_ALL: Final = _names(
-    "acl|whoami quorate.keyspaces quorate.level quorate.probe quorate.status quorate.trace quorate.unwatch"
+    "acl|whoami client|maint_notifications quorate.keyspaces quorate.level quorate.probe quorate.status quorate.trace "
+    "quorate.unwatch"
 )
 # Writes that reveal no value, with the classification of Redis.
 _BLIND: Final = _names(
