@@ -185,6 +185,9 @@ class RangesRun(LoopRun):
         self.world.partitions.isolate(self.cluster.host_of(node), hosts)
         self.world.at(self.world.now + seconds(1.5), self.world.partitions.heal)
         self._skew(node, 5 * _SKEW_MS_MAX)
+        if not self._keyspace.clock_error_ms and (part := self._parts().get(node)):
+            # The node distrusts such a jump of its wall clock, but safety must not depend on that.
+            part.gateway.clock.observe(part.gateway.clock.wall() + 5_000 * _SKEW_MS_MAX)
         old, new = self._connect(node), self._connect(hosts[node % len(hosts)].node)
         await self._workload.probe(RangeKeyspace(old, _NAME), RangeKeyspace(new, _NAME), key)
         await asyncio.gather(old.close(), new.close())
