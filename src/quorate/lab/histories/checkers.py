@@ -176,13 +176,13 @@ def check_echo(history: History) -> Finding:
 
 
 JUDGES: Final[Mapping[str, Judge]] = {
-    **{name: Judge(f"linearizability of a {name}", _linear(name)) for name in MODELS},
+    **{name: Judge(f"linearizability: {name}", _linear(name)) for name in MODELS},
     "sequential": Judge(
         "one order for all, keeping each process's order",
         lambda h, o: weak.check_sequential(h, budget=o.budget),
     ),
     "pram": Judge("an order for each process", lambda h, o: weak.check_pram(h, budget=o.budget)),
-    **{name: Judge(f"{name.replace('-', ' ')} of reads and writes", _causal(name)) for name in weak.CAUSAL_MODELS},
+    **{name: Judge(f"reads and writes: {name.replace('-', ' ')}", _causal(name)) for name in weak.CAUSAL_MODELS},
     "sessions": Judge("all four session guarantees together", _session(*weak.GUARANTEES)),
     "session-pram": Judge("read your writes, monotonic reads and writes", _session(*weak.GUARANTEES[:3])),
     **{name: Judge("a session guarantee; several with +", _session(name)) for name in weak.GUARANTEES},
