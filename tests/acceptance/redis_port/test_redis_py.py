@@ -7,6 +7,7 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
+import redis
 
 from tests.acceptance.redis_port.counts import parts
 from tests.acceptance.suites import check_results, from_index
@@ -24,6 +25,9 @@ PLUGINS = {
 def test_only_known_tests_of_redis_py_fail(part: str, passed_count: int, port: str, tmp_path: Path) -> None:
     plugins = os.pathsep.join(str(from_index(*plugin)) for plugin in PLUGINS.items())
     url, report = f"redis://127.0.0.1:{port}/0", tmp_path / "report.xml"
+    with redis.Redis.from_url(url) as client:  # the suite expects the default of Redis, which records no spikes
+        client.config_set("latency-monitor-threshold", 0)
+        client.latency_reset()
     command = [sys.executable, "-m", "pytest", f"tests/{part}.py", "-q", "--tb=line", f"--junitxml={report}"]
     command += ["-p", "pytest_asyncio.plugin", "-p", "pytest_timeout", "-p", "no:cacheprovider"]
     command += [f"--redis-url={url}", f"--redis-mod-url={url}", "-m", "not (redismod or onlycluster or replica or ssl)"]

@@ -102,8 +102,10 @@ def test_each_actor_is_linearizable_under_faults(seed: int) -> None:
                 events.append(event | {"type": "fail" if isinstance(error, DefiniteError) else "info"})
 
     async def main(db: Client, fleet: Fleet) -> None:
-        faults = asyncio.create_task(fleet.disturb(rng, 8))
-        await asyncio.gather(*(call(db, faults) for _ in range(4)))
+        began = asyncio.get_running_loop().time()
+        while asyncio.get_running_loop().time() < began + 25:  # crashes take a third of the time of other faults
+            faults = asyncio.create_task(fleet.disturb(rng, 8))
+            await asyncio.gather(*(call(db, faults) for _ in range(4)))
 
     run(main, seed=seed, host_count=3)
     assert sum(event["type"] == "ok" for event in events) > 100

@@ -175,7 +175,8 @@ def test_no_argument_raises_an_exception_in_the_store(driven, seed):
             function(a, b, c) a[b] = c return a[c], #a, a < b end}}
         local function any() return (select(math.random({len(VALUES.split())}), {",".join(VALUES.split())})) end
         local f = functions[tonumber(ARGV[1])]
-        for i = 1, 60 do pcall(f, unpack({{any(), any(), any(), any()}}, 1, math.random(4))) end
+        -- As in Redis, `pcall(error, _G)` fails itself, because it looks for the field `err`.
+        for i = 1, 60 do pcall(pcall, f, unpack({{any(), any(), any(), any()}}, 1, math.random(4))) end
         return any()"""
     for number in range(1, len(FUNCTIONS.split()) + 3):
         assert "user_script" not in str(driven.send(script(source, str(number))))
