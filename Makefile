@@ -111,6 +111,7 @@ sim: $(STAMP)
 
 # New seeds for this many hours, then the long searches and the fuzzers: make soak HOURS=8
 HOURS ?= 1
+# atheris is not in the lock file, because it has few wheels.
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
 	@$(BIN)/python -m tests.pieces soak --hours $(HOURS) $(PIECES)

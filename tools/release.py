@@ -1,6 +1,6 @@
 """Build the release of the current commit into dist/, and test it as users install it. Uploads nothing.
 
-Run it through `make release`, which installs its tools and runs the checks first (docs/releases.md). The steps:
+Run it through `make release`, which installs its tools and runs the checks first. The steps:
 
 1. Set the number in `src/quorate/version.py`, date the first section of `CHANGELOG.md`, and commit.
 2. Run `make soak FRESH=1`, `make acceptance FRESH=1` and `make release`.

@@ -74,7 +74,12 @@ def test_a_cluster_has_the_outcomes_of_an_embedded_store_and_the_docs_list_them(
         assert re.search(r"[;.] (in Python, )?([Uu]se|choose|list|sort without) ", refusal), "it names the alternative"
 
     rows = [["call", *KINDS], ["---"] * (1 + len(KINDS))]
-    rows += [[call, *("yes" if embedded[kind][call] == "works" else "refused" for kind in KINDS)] for call in CALLS]
+    alike = {}
+    for call in CALLS:
+        verdicts = ("yes" if embedded[kind][call] == "works" else "refused" for kind in KINDS)
+        prefix, name = re.fullmatch(r"(`execute`: |)(.*)", call).groups()
+        alike.setdefault((prefix, *verdicts), []).append(name)
+    rows += [[prefix + "; ".join(names), *verdicts] for (prefix, *verdicts), names in alike.items()]
     table = "".join(f"| {' | '.join(row)} |\n" for row in rows)
     if request.config.getoption("--rewrite"):
         PAGE.write_text(re.sub(r"\| call \|.*\n(\|.*\n)*", lambda _match: table, PAGE.read_text(), count=1))

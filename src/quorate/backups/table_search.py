@@ -1,4 +1,7 @@
-"""Finds the commits that have changed a table. It replays the archived log, which also has the commits that failed."""
+"""Finds the commits that have changed a table. It replays the archived log, which also has the commits that failed.
+
+Counts from the writers would be faster to search, but would miss older clients and changes of the schema.
+"""
 
 import re
 import struct

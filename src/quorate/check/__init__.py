@@ -1,4 +1,12 @@
-"""Histories, models, checkers and a state-space explorer. Pure functions: no files, no network, no clock."""
+"""Histories, models, checkers and a state-space explorer. Pure functions: no files, no network, no clock.
+
+For session guarantees:
+
+- Each key is a store of its own, because most systems promise no more. `--across-keys` uses Terry's definition; it
+  cannot check writes-follow-reads without monotonic writes.
+- Use `--by-time` only if your system orders versions by real time.
+- `pram` lets each process have its own order of writes, and `session-pram` does not. Neither implies the other.
+"""
 
 from quorate.check import explore, formats, models, txn, weak, workloads
 from quorate.check.finding import BUDGET_DEFAULT, Finding, Verdict

@@ -1,6 +1,12 @@
 """Builds Envoy's start-up configuration. Envoy polls the nodes for instances; no request passes through Quorate.
 
 docs/services/discovery.md states what these settings, and the defaults that remain, mean for a service.
+
+Requests pass in this way:
+
+- A prefix matches whole segments and is not removed. `Host` arrives unchanged. The gateway resolves `.` and `..` first,
+  but passes `//` and `%2F` unchanged.
+- Headers may have 60 KiB and 1,000 lines, and their names arrive in lower case. Unknown methods get 400.
 """
 
 import os

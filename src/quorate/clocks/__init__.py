@@ -5,6 +5,17 @@ The envelopes of these kinds have the following payloads:
 - `lamport`: `[counter, actor]`
 - `interval-tree-clock`: Bits: a leaf is 0 and its value; a node is 1, base, left, right. Counts are Elias gamma
   numbers.
+
+Limits and deviations:
+
+- Hybrid. A peer's stamp may be ahead by `drift_max`, 500 ms by default. The logical part has 16 bits; if it overflows,
+  the wall time advances by one step. With `resolution_ns=65536`, stamps fit into 64 bits.
+- Dotted sets hold bytes. Every value has a dot; the paper's anonymous list is not supported.
+- Interval trees. A share can be halved 128 times. The encoding differs from the paper's.
+- Matrix. Members are fixed, and nothing becomes stable while one is silent.
+- NTP. A majority of all servers must agree. The last 8 samples of each are widened by the drift bound instead of being
+  discarded. Times are read in the era nearest to the local clock. The client never sets a clock, and has no
+  authentication, broadcast or kiss codes.
 """
 
 from quorate.clocks.contexts import CausalContext

@@ -4,7 +4,11 @@ r"""Global indexes. Their entries are reserved keys, which every writer adds to 
     RESERVED "i" field term "\0" key   the key
 
 A commit names the version of the catalog that it used, and ranges refuse outdated ones. So writers cache the catalog,
-and its range takes no part in their commits. See docs/decisions/0023-secondary-indexes.md.
+and its range takes no part in their commits. Leases on the catalog, as in F1, would depend on clocks.
+
+The builder of an index publishes a version, makes all ranges require it, and then indexes the older values. Every write
+reads first, and a client's first commit is sent twice. Expiry is an ordinary deletion. Local indexes are not
+replicated, so splits and moves ignore them.
 """
 
 import enum

@@ -6,6 +6,20 @@ The envelopes of these kinds have the following payloads:
   `[0, [[actor, counter, payload]…]]` or `[1, [[key, tree]…]]`, ascending.
 - `bounded-counter`: `[[[giver, taker], rights]…]` and `[[actor, spent]…]`
 - `text`, `list`, `text-delta`: The columns in `crdt/sequence_codec.py`
+
+Limits and deviations:
+
+- Elements of sets are strings, bytes and 64-bit integers. Registers hold plain data. An actor counts up to 2⁶³-1.
+- A merge visits the whole state. Most changes visit only their element or field, and continued typing costs O(1).
+- For equal stamps, a removal wins over a value, and the larger encoded value over the smaller.
+- Maps and documents have at most 64 levels. A removal inside a map's field that would have to be deferred raises
+  `NotNestable`; Riak loses it. `EmbeddedCounter` has the anomaly of Riak's maps, which its docstring describes.
+- Text is plain Fugue, not FugueMax. Positions count code points.
+- Operations satisfy TP1 but not TP2, so they need the server. A client more than `history_count_max` operations behind
+  gets `TooFarBehind`.
+
+If clients change an `ORSet` through a replica, send them its `context` with the value, and pass that to `remove`.
+Exactly the additions that the client saw are then removed, even those that reach this replica later.
 """
 
 from quorate.crdt.base import CRDT, BadAmount, BadElement, BadValue, Element, NoActor, NotPresent, WrongCRDT

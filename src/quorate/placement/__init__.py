@@ -19,6 +19,18 @@ Details of single placements:
 Jump and anchor find further owners by hashing again. Maglev takes the slot from the upper bits of the hash, so its
 plans are exact. Neighbouring fixed partitions have different owners where possible, and further copies may move
 needlessly.
+
+Limits and deviations:
+
+- Node names are all integers or all strings. Weights are from 0.001 to 1,000; jump, anchor and modulo have no weights.
+- Keys are hashed with XXH3, text as UTF-8 and integers as 8 bytes. Ranges order keys as bytes, integers big endian, and
+  merge only if their owners are equal.
+- A ring has up to 4,096 tokens per node. Partitions, slots and an anchor's capacity go up to 2²⁰.
+- Rendezvous, jump, anchor and modulo have no ranges with constant owners. Their plans and risks are estimated from
+  8,192 probes.
+- The number of fixed partitions is a power of two.
+- Maglev needs a prime number of slots, at least 100 per node.
+- The plan of a `Directory` covers its table; `default_plan` covers the ring.
 """
 
 from quorate.kernel.deprecation import keep_old_names

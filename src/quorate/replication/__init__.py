@@ -1,4 +1,8 @@
-"""Runs protocol machines and state machines on a node: hosts, links, groups, snapshots."""
+"""Runs protocol machines and state machines on a node: hosts, links, groups, snapshots.
+
+Only the origin of a batch, and followers whose clients wait for changes, are told of its commit at once. Telling all
+would double the messages.
+"""
 
 from quorate.replication.applying import TURN_TIME, Applying, stamp_of
 from quorate.replication.dirty_keys import DirtyKeys

@@ -4,7 +4,9 @@ Every clock is handled as its offset from this node's monotonic clock, which is 
 trusted time is the median of the voters' clocks. A clock that has jumped ahead votes only after `HOLD`; until then its
 node votes for the time that it trusted before. A step back counts at once, because it expires nothing.
 
-The reasons are in decision 0035.
+A step ahead counts as time that has passed, because monotonic clocks stop while a machine is suspended. Limiting the
+rate of log time would count downtime slowly, and a command for operators would come after keys are lost. A node with a
+wrong clock keeps running, because order and durability do not depend on clocks.
 
 Between two middle votes, a clock that was not distrusted wins, then one that has run for 10 s, then one that is not
 behind the log, then the earlier one.

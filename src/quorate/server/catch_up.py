@@ -1,4 +1,9 @@
-"""CatchUp: keeps the log of a group for peers that get a snapshot, and decides what such a peer is sent."""
+"""CatchUp: keeps the log of a group for peers that get a snapshot, and decides what such a peer is sent.
+
+A node that is far behind receives a snapshot, and then the entries written meanwhile. The transfer begins again after a
+restart, after 30 s of silence, or if those entries outgrow what the leader keeps: for a Raft group the size of its
+state, at least 1 GiB; for a range, 32 MiB or more.
+"""
 
 from collections.abc import Callable
 from typing import Final

@@ -7,6 +7,16 @@
 - If the node cannot append to its log, it refuses every write from its clients.
 
 A node whose state exceeds its quota is short of space too. See docs/decisions/0013-full-disk.md.
+
+The thresholds are multiples of `storage.free_bytes_min`:
+
+- Below 3, the node takes checkpoints more often and keeps no old entries.
+- Below 1, it gives leadership to a voter with space, until it has 1.25 again. If a majority is short, writes that need
+  space get `DISKFULL`.
+- Down to 1/4, it accepts cleanups: writes that lead to less data, such as a `DELETE` in SQL or `HDEL` in ranges. Those
+  of at most 256 KiB work down to 1/8. Clients declare theirs by deleting a marker key (`store/cleanups.py`), which
+  needs no new format.
+- Below 1/16, the log accepts nothing, so that a checkpoint can still free space.
 """
 
 import logging

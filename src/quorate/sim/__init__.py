@@ -1,4 +1,16 @@
-"""A deterministic simulator: a whole cluster in one process, in virtual time, from one seed."""
+"""A deterministic simulator: a whole cluster in one process, in virtual time, from one seed.
+
+Ordinary programs use `simulate`. Quorate's own code needs no patches: `world.host("a").start(server)` calls `async def
+server(env: Env)` on that host, and `World(7, trace=True).run(scenario, timeout=seconds(60))` runs the scenario on a
+host that never fails. `CoreCluster` runs protocol machines on the same links without event loops, which allows more
+seeds.
+
+The program must take its clocks and randomness from `Env`, and must not depend on the order of sets or on `id`. Without
+`patch=True`, the bytes of TLS are random, and only RSA keys give them repeatable lengths.
+
+Worlds outside `simulate` keep the tasks of dead programs, because collecting them would run their `finally` blocks. So
+run long searches in short-lived processes, as campaigns do.
+"""
 
 from quorate.kernel.deprecation import keep_old_names
 from quorate.sim.audit import Diverged, audit

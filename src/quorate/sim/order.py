@@ -7,6 +7,9 @@ task that is about to continue in the program's own code may be late, as if that
 Source: Burckhardt et al. 2010, "A randomized scheduler with probabilistic guarantees of finding bugs" (PCT).
 Deviations: the length of a run is not known in advance, so priorities change at a rate that each run draws; and no task
 waits indefinitely, because another one may poll for its result. The paper's bound therefore does not apply.
+
+Shuffling all callbacks would break the order that asyncio documents. So races inside libraries are found only through
+timing and faults.
 """
 
 import asyncio

@@ -1,4 +1,14 @@
-"""Durable storage of a node: one write-ahead log for all its groups, bases for applied state, snapshots."""
+"""Durable storage of a node: one write-ahead log for all its groups, bases for applied state, snapshots.
+
+A stalled device blocks the loop once: that node answers nothing until the sync returns, and the others elect a leader
+as after a crash. A thread would not prevent this, because `write` and reads of the state file wait for the same device.
+While syncs are slow, blocks are synced, and segments begun and removed, in the background.
+
+Values above 96 bytes are appended to a second LMDB table, so that scattered new keys share the pages that they rewrite.
+Reading such a value from disk takes a second lookup.
+
+A log block of up to 256 KiB is synced inline while syncs average at most 4 ms, and otherwise in a thread.
+"""
 
 from quorate.storage.base import (
     REMEDY,

@@ -10,6 +10,8 @@ The layout is that of LMDB 0.9 on a 64-bit machine, in the byte order of the mac
 
 A long row lies in adjacent overflow pages after one header, and its node has the number of the first. Rows have their
 own checksums (see `lmdbrows`), so a read does not verify these pages. Pages 0 and 1 describe the last two commits.
+
+A process caches 768 decoded pages, about 12 MB.
 """
 
 import os

@@ -14,6 +14,8 @@ open the directory, the header is *final*: then one further commit can only be a
 
 Before a write, the pages that lead to its keys and the lists of free pages are verified too. A crash while a compacted
 copy is renamed also causes the complete check. The header is final from cluster format 4 on.
+
+New pages are hashed from the kernel's cache just after their commit; until then, only their values have checksums.
 """
 
 import mmap

@@ -1,4 +1,8 @@
-"""Copies data into a cluster from Redis, etcd and files, and out of it into files; see docs/moving-in.md."""
+"""Copies data into a cluster from Redis, etcd and files, and out of it into files; see docs/moving-in.md.
+
+The reader of RDB files is our own.
+rdb-py omits streams and the expiry of fields, and rdbtools has had no release since 2020.
+"""
 
 from quorate.transfer.commands import Secrets, Target, new_report, run_export, run_import
 from quorate.transfer.pieces import Options

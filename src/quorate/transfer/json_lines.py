@@ -1,4 +1,18 @@
-"""The JSON lines of `quorate export`; docs/moving-in.md describes them."""
+"""The JSON lines of `quorate export`.
+
+{"type":"export","version":1}
+{"type":"string","db":0,"key":"greeting","expires_ms":1900000000000,"value":"hello"}
+{"type":"hash","db":0,"key":"user:1","value":[["name","Ada"],["photo",{"base64":"/9j/"}]]}
+{"type":"zset","keyspace":"scores","key":"today","value":[["ada",1.5],["bob","inf"]]}
+{"type":"list","db":2,"key":"long","value":["a","b"],"more":true}
+{"type":"list","db":2,"key":"long","value":["c"]}
+{"type":"etcd","key":"/a","expires_ms":1900000000000,"create_revision":7,"lease":"694d","lease_ttl_s":30,"value":"b"}
+{"type":"end"}
+
+For a key of etcd, `expires_ms` is the end of its lease; without it, the lease gets its whole time. `more` says that the
+next line continues the key. Bytes that are not UTF-8 are objects with `base64`. A stream is a list of objects whose
+`record` is `entry`, `ids`, `group`, `consumer` or `pending`. Your own files need neither the first nor the last line.
+"""
 
 import os
 from base64 import b64decode, b64encode

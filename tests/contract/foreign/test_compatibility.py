@@ -602,7 +602,7 @@ def test_the_bug_is_found_and_replayed_and_the_fix_passes(library: str) -> None:
 
 def test_the_page_lists_these_programs(request: pytest.FixtureRequest) -> None:
     page, rule = ROOT / "docs" / "simulated-libraries.md", "writes this list:\n\n"
-    rows = "".join(f"- {name}: {parts}\n" for name, (_, parts, _) in sorted(CASES.items()))
+    rows = ",\n".join(sorted(CASES)) + ".\n"
     if request.config.getoption("--rewrite"):
         page.write_text(page.read_text().partition(rule)[0] + rule + rows)
     assert page.read_text().partition(rule)[2] == rows

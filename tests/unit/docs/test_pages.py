@@ -175,9 +175,9 @@ def test_every_dependency_stands_in_its_decision_with_a_reason() -> None:
 
 
 def test_the_manual_does_not_grow() -> None:
-    """Words as `wc -w` counts them, with code and the bars of tables. The aim is 66,000, so only lower this bound."""
+    """Words as `wc -w` counts them, with code and the bars of tables."""
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) < 86_500
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) < 66_000
 
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:

@@ -1,4 +1,9 @@
-"""Explore the states of a system, exhaustively or at random, and draw counterexamples."""
+"""Explore the states of a system, exhaustively or at random, and draw counterexamples.
+
+A timer may fire at any moment, even very late; set `is_punctual` for machines that read the clock. For a system that is
+not a cluster, implement `initial`, `choices` and `take`. Before you declare nodes `alike`, verify it by brute force, as
+`tests/exhaustive/test_raft_scopes.py` does.
+"""
 
 from quorate.check.explore.canonical import Name, Still, canonical
 from quorate.check.explore.cluster import Cluster

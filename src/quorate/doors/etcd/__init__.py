@@ -2,6 +2,11 @@
 
 `server` accepts connections; `grpc` and `gateway` turn their bytes into calls; `service` answers the calls, mostly by
 sending them to the state machine (`store/etcd`).
+
+The keys are records in the first group, because Redis keys have no history and the times of ranges are not consecutive.
+The users are separate too, so that `root` cannot set the passwords of Redis users. Frames and messages are our own
+code, including the limits against hostile HTTP/2: the threads of grpcio cannot be simulated, h2 costs more than the
+rest of a write, and protobuf's upb is no faster for small messages that must be converted.
 """
 
 from quorate.doors.etcd.replica import Replica

@@ -1,4 +1,29 @@
-"""Compare replication designs under the same load and faults."""
+"""Compare replication designs under the same load and faults.
+
+The faults aim at node 1:
+
+- `slow-link`: Its links take 50 to 70 ms.
+- `minority`, `majority`: Another zone, or its own, is isolated.
+- `one-way`: Its messages are lost.
+- `kill`, `zone`: It is killed, or its zone loses power.
+- `skew`: Its wall clock is 300 ms behind.
+- `shatter`: All zones are isolated.
+
+A card has these figures:
+
+- Served is the share of operations that succeeded within a second, in the last third of the fault.
+- Gap is the longest time between two acknowledged writes of a side.
+- Stale reads missed a write that was acknowledged before they began.
+- Lost writes were acknowledged, and then undone or returned by no node.
+- Converged is the time from healing until every owner has all data.
+- Messages and bytes leave out the traffic of an idle cluster.
+
+Limits:
+
+- Forwarded Raft requests are simulated as datagrams, so a lost one times out. The server uses TCP.
+- SWIM probes every 200 ms, and copies are compared every 2 s. With the server's defaults, stand-ins and convergence
+  take about five times as long.
+"""
 
 from quorate.kernel.deprecation import keep_old_names
 from quorate.lab.compare.anomalies import show_anomaly

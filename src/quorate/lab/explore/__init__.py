@@ -1,6 +1,8 @@
 """Systems that can be explored by name, each with a documented scope; also workers, checkpoints and diagrams.
 
 To put a machine on the command line, decorate a function in this package with `@explorable`.
+
+A `--transcript` in `tests/golden/explored` becomes a test.
 """
 
 # Each of these files adds its systems to the catalogue.

@@ -15,6 +15,20 @@ requests      `race` and `crash`; outcomes compares runs; cures explains a race
 threaded      gives the same points to the plain handlers and steps of a trial
 
 Source: Alvaro and others, "Lineage-driven Fault Injection", 2015 (faults are derived from runs that succeeded).
+
+These faults are tried:
+
+- before each `await`: `crash`; `stop`, which cancels it
+- at each write or call of a stand-in: `pause` before it, `crash` after it, `drop` its reply, `refuse` it; in a step,
+  `exhaust` up to 20 attempts by losing every reply
+- at each statement, call of the client or mail in a plain function: `crash` or `pause` before it; after a commit or
+  mail, `crash` or `drop`
+- at each commit that has read your keys: `conflict`
+- at the end of each `async def`: `crash`, `pause`, `failover` of the leader
+- after a handler; before a step: `repeat` the delivery; `fail` permanently
+
+Each fault is tried alone, at the first six visits of each place. Then pairs follow: faults in code that only another
+fault reaches, failing steps during a pause, and 20 samples.
 """
 
 from quorate.lab.prove.card import Card

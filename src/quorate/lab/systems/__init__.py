@@ -1,4 +1,12 @@
-"""Adapters for the systems that a trial can test."""
+"""Adapters for the systems that a trial can test.
+
+An adapter must keep these rules:
+
+- Take every address between nodes from `links.route`, or network faults have no effect.
+- Raise a `DefiniteError` only if the operation certainly did not happen. Check your client library: common ones send
+  again after a reconnect, or cancel a statement after a timeout.
+- Close the connection after a timeout, or the late answer is taken for the next one.
+"""
 
 from quorate.lab.processes import Children
 from quorate.lab.systems.base import SIGNALS, Client, Leadership, Signal, System

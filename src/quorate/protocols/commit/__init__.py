@@ -1,4 +1,7 @@
-"""Atomic commit: all participants of a transaction commit, or none does. The store uses `protocols.transactions`."""
+"""Atomic commit: all participants of a transaction commit, or none does. The store uses `protocols.transactions`.
+
+A lost request for a vote is not repeated; the transaction aborts.
+"""
 
 from quorate.protocols.commit.messages import Begin, Blocked, Decided, Entered, Refuse
 from quorate.protocols.commit.replicated import ReplicatedTwoPhase

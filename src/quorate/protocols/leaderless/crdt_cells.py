@@ -17,6 +17,9 @@ Merging needs whole cells, not deltas: a vector stands for every effect of its e
 
 Source      Shapiro et al. 2011 (PN-Counter, OR-Set); Riak DT (reset-remove, embedded counters, deferred removals).
 Complexity  O(rows) per change: cells are decoded and encoded as a whole.
+
+- A client that forges tokens can hide later changes of a key. Tokens from the future get `BADTOKEN`.
+- The token from deleting an absent key covers no additions to a set.
 """
 
 import struct

@@ -12,6 +12,13 @@ and thesis §6.4, and `invariants.py` has figure 3.
 - A sole voter campaigns at once, but counts its vote only when it is on disk.
 - The log in memory is bounded by `uncommitted_bytes_max`, `trailing_bytes_max` and the committed entries that are not
   compacted yet.
+
+Limits:
+
+- A founder's first record is the initial configuration, so later edits of its file cannot change the voters.
+- Without `pre_vote` or `check_quorum`, a removed node can depose leaders. Shut it down.
+- A lease lasts T(1 - d)/(1 + d) for an election timeout T, and is safe only while clocks drift by at most d.
+- A forwarded read fails after an election timeout if a message is lost. Retry it.
 """
 
 from quorate.protocols.raft.config import RaftConfig

@@ -24,6 +24,10 @@ Chains deviate from the papers in these ways too:
 - The reads of one iteration of the event loop share such a query. Scripts, transactions and scans conflict with every
   key.
 - Conditional writes are evaluated in log order, so they are not refused while a key is being written.
+
+A separate Raft group as the master would need a second log for the data. The price is that this package overrides
+private methods of Raft. An asynchronous primary undoes early answers by loading its last checkpoint, which takes as
+long as a restart.
 """
 
 from quorate.protocols.views.chain_reads import CRAQ, Chain

@@ -36,7 +36,7 @@ _FINISH_S_MAX: Final = 10.0
 
 
 class ServeOptions(TypedDict, total=False):
-    """The options of a registration. docs/services/discovery.md explains them."""
+    """The options of a registration. `serve` explains them."""
 
     host: str
     id: str
@@ -222,7 +222,19 @@ async def _wait(event: asyncio.Event, seconds: float) -> None:
 
 
 def serve(db: Database, name: str, *, port: int, **options: Unpack[ServeOptions]) -> Registration:
-    """Register this process as an instance of a service: `async with db.serve("orders", port=8080)`."""
+    """Register this process as an instance of a service: `async with db.serve("orders", port=8080)`.
+
+    These are the options, with their defaults:
+
+    - `host` ("127.0.0.1") is the IP address for callers, and `id` (from host and port) the name of the instance.
+    - `zone`, `weight` (1) and `meta` are its location, its share of the calls, and text for callers.
+    - `check` ("tcp") can also be an HTTP path that must answer with 2xx, or a function that must not raise or return
+      False. After three failures, the instance gets no calls.
+    - `deep_check` tests dependencies. Instances that fail it get calls only if they are the majority.
+    - `interval` (2 s) is the time between checks, and `lease` (10 s) the time until a dead instance is removed.
+    - `drain` (2 s) is the time between leaving the registry and the end of the block. With `sigterm` (True), SIGTERM
+      waits for it.
+    """
     return Registration(db, name, port, options)
 
 

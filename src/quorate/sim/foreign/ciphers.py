@@ -5,6 +5,8 @@ them from here: from a separate stream of the running process, or from the real 
 not accessible (a build without its symbols), bytes stay random and only their order depends on the seed.
 
 Source: OpenSSL, RAND_set_rand_method(3). Deprecated since 3.0 in favour of providers, which Python cannot write.
+
+An imitation of TLS would have no certificate errors. Servers issue no session tickets, which contain the real time.
 """
 
 import ctypes

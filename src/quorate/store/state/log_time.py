@@ -5,11 +5,15 @@ differ by `offset_ms`: a correction changes only this offset, so every key keeps
 convert the absolute times that they take and return. A sweep then gives their old date back to the keys that were
 written before the clock went wrong.
 
-All of this depends only on the log, and applies from format 3. The reasons are in decision 0035.
+All of this depends only on the log, and applies from format 3.
 
 A flag in the stamp causes a correction, so the first write after a start is already right. The sweep identifies keys by
 their versions, so values keep their format. An idle leader writes a `TICK` at least every hour, so that a gap is not
 mistaken for a step.
+
+A downtime at least as long as an earlier step back is taken for the return of that clock, so keys expire late by up to
+twice that step. While the calendar may be behind, 10,000 dates are remembered; further keys keep their remaining time.
+The time of ranges is never set back, because clients and backups hold commit times.
 """
 
 from typing import Final

@@ -10,6 +10,13 @@ one finds its plans stored.
 
 Plans are in a fixed number of rows of the system database, newest first in each row. Nothing has to remove them, and
 their size is bounded. A plan that is no longer among the newest of its row is stored again when a cursor names it.
+
+A checksum of the key as the cursor would need a read of all keys, or an index that doubles the rows. Only leaderless
+keyspaces use one, because their keys are in memory. Ranges use the plans of the first group.
+
+A scan writes one entry for 32 pages, or one for each page in ranges and with a COUNT above 512. It waits up to half a
+second for that; if the write fails, only its node knows the plan. Replicas drop deleted keys at their own checkpoints,
+so an applied SCAN cannot end its page among them. It passes them once, and deletions bring the next checkpoint forward.
 """
 
 from collections import OrderedDict

@@ -7,6 +7,10 @@ whether it is refused, follows from the log. Where it pauses may differ between 
 During a pause the state is half changed, and the command holds references into it. So while `is_active` is true, the
 host applies no entry, serves no client, and begins no checkpoint, and the cache evicts nothing. The node itself may
 still query the keys of the cluster and of services, because the commands that maintain them are never long.
+
+The limit for one piece keeps a turn below about 50 ms. The expensive commands of one entry share a budget, and further
+ones get OVERLOADED. Applying yields between commands after 20,000 steps. A node whose timer is late reads its sockets
+before it starts an election; heartbeats from a thread would make a hanging node look healthy.
 """
 
 from collections.abc import Callable, Iterable, Iterator
