@@ -12,6 +12,7 @@ from quorate.lab.campaigns.display import CampaignDisplay, print_result
 from quorate.lab.campaigns.marks import ENOUGH_SEEDS, MARKS
 from quorate.lab.campaigns.shrink import describe, shrink_run
 from quorate.sim import Clog, Crash, FaultSchedule, Heal, Partition, Pause, Planned, Restart, Skew, Stall, Tear
+from quorate.sim.faults import Damage
 from tests.searches import search
 
 
@@ -98,6 +99,7 @@ def test_every_kind_of_harm_has_words() -> None:
         Clog(2, span, 0.25, span),
         Skew(1, 100_000, span),
         Stall(2, span),
+        Damage(3, "bit"),
         Heal(),
     )
 
@@ -110,6 +112,7 @@ def test_every_kind_of_harm_has_words() -> None:
         "clog node 2: 250 ms, 25% lost, for 0.250 s",
         "skew node 1: +100 ppm, wall clock +0.250 s",
         "stall node 2 for 0.250 s",
+        "damage the disk of node 3",
         "heal all links",
     ]
     assert schedule_lines(outcome_of(1)) == ["no fault at all"]

@@ -59,6 +59,7 @@ _WORDS: Final = {
     "wipe": "lose the disk of",
     "restart": "restart",
     "rot": "rot a file of",
+    "damage": "damage the disk of",
 }
 
 
