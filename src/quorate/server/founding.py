@@ -143,6 +143,14 @@ class Founding:
         """The floors of the groups; empty if this node needs none, or does not know them yet."""
         return self._record.floors
 
+    def stop_if_replaced(self) -> None:
+        """Stop this node if its log names another directory for it.
+
+        A rebuilt node is in that state if it has lost the file with its admission. That is damage, which heals.
+        """
+        if self._members.is_replaced:
+            self._context.fail(Corrupt(_SUPERSEDED) if self.cluster_id is None else ForeignData(REPLACED))
+
     def note_progress(self, floors: tuple[SnapshotMarker, ...], *, has_rejoined: bool = False) -> None:
         """Store how far an admitted node has come."""
         self._store(replace(self._record, floors=floors, has_rejoined=has_rejoined))

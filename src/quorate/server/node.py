@@ -18,7 +18,7 @@ from quorate.common import subscriptions
 from quorate.common.backend import Watchers
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
 from quorate.kernel import Duration, GroupId, NodeId, milliseconds
-from quorate.kernel.errors import ForeignData, QuorateError
+from quorate.kernel.errors import QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.backup_duty import describe_backups
@@ -33,7 +33,7 @@ from quorate.server.founding import FOUNDING_FORMAT, Founding
 from quorate.server.handover import Handover
 from quorate.server.healing import Healer
 from quorate.server.kinds import open_keyspaces, settle_undeclared
-from quorate.server.members import REPLACED, Members
+from quorate.server.members import Members
 from quorate.server.memory import STEP_INTERVAL
 from quorate.server.moves import Supervisor
 from quorate.server.part import KeyspacePart, Part, PartContext
@@ -196,7 +196,7 @@ class Node:
 
     async def _find_cluster(self) -> None:
         """Listen for peers, and hold requests until this node belongs to a cluster."""
-        founding = Founding(self.context, self.members, self.formats, self._client_tls)
+        founding = self._founding = Founding(self.context, self.members, self.formats, self._client_tls)
         healer = self.healer = Healer(self.context, self.members, founding, self.handover, self._parts_in_use)
         self._administration.replacements, self.actions[b"PROBE"] = healer.replacements, healer.probe
         if self.config.listen.peer:  # an embedded store has no peers
@@ -365,8 +365,7 @@ class Node:
         if not self.failed.done() and part is self.first:
             for look in (self.time.look, self.members.look, self.formats.look, self._divide_cache, *self.on_look):
                 self.env.background.step(look)
-            if self.members.is_replaced:
-                self.fail(ForeignData(REPLACED))
+            self._founding.stop_if_replaced()
         if not self.failed.done():
             try:
                 part.look()

@@ -27,6 +27,20 @@ def test_all_disks_are_replaced_one_after_the_other(caplog):
     assert "Acknowledged writes may be lost" not in caplog.text
 
 
+@pytest.mark.parametrize("node", [1, 3])
+def test_a_rebuilt_node_heals_again_if_it_loses_the_record_of_its_admission(node):
+    with running(keyspaces={}) as bed:
+        bed.write(2, 6)
+        bed.wipe(node)
+        bed.until(bed.is_healed)
+        bed.host_of(node).crash()
+        bed.host_of(node).disk.remove("founding")
+        bed.host_of(node).restart()
+        bed.wait(1)
+        bed.until(bed.is_healed)
+        bed.check(node)
+
+
 def test_a_founder_finds_the_members_that_its_configuration_does_not_name():
     with running(1, 2, keyspaces={}) as bed:
         for node in (2, 3):
