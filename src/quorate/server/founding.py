@@ -149,7 +149,8 @@ class Founding:
         A rebuilt node is in that state if it has lost the file with its admission. That is damage, which heals.
         """
         if self._members.is_replaced:
-            self._context.fail(Corrupt(_SUPERSEDED) if self.cluster_id is None else ForeignData(REPLACED))
+            has_no_record = self._record.origin.cluster_id is None and self._formats.required >= FOUNDING_FORMAT
+            self._context.fail(Corrupt(_SUPERSEDED) if has_no_record else ForeignData(REPLACED))
 
     def note_progress(self, floors: tuple[SnapshotMarker, ...], *, has_rejoined: bool = False) -> None:
         """Store how far an admitted node has come."""

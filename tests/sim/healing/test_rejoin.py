@@ -5,11 +5,12 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import OperationError, Unreachable
+from quorate.lab.campaigns import cluster as simulated
 from quorate.protocols.raft import Raft
 from quorate.server import Keyspace, Placement, Replication
 from quorate.server.healing import rejoin
 from quorate.server.part import PartContext
-from tests.sim.healing.bed import KEYSPACES, running
+from tests.sim.healing.bed import ADMIN_PASSWORD, KEYSPACES, running
 
 pytestmark = pytest.mark.slow
 
@@ -28,8 +29,19 @@ def test_all_disks_are_replaced_one_after_the_other(caplog):
 
 
 @pytest.mark.parametrize("node", [1, 3])
-def test_a_rebuilt_node_heals_again_if_it_loses_the_record_of_its_admission(node):
+@pytest.mark.parametrize("first_format", [3, 4])
+def test_a_rebuilt_node_heals_again_if_it_loses_the_record_of_its_admission(node, first_format, monkeypatch):
+    def make_node(env, *args, make=simulated.Node, **options):
+        made = make(env, *args, **options)
+        if not is_upgraded or env.disk.names(""):  # as the identity of its directory would say
+            made.formats.initial, made.formats.required = first_format, 4 if is_upgraded else first_format
+        return made
+
+    is_upgraded = False
+    monkeypatch.setattr(simulated, "Node", make_node)
     with running(keyspaces={}) as bed:
+        bed.world.run(bed.executor(user="admin", password=ADMIN_PASSWORD).admin([b"FINALIZE"]))
+        is_upgraded = True
         bed.write(2, 6)
         bed.wipe(node)
         bed.until(bed.is_healed)
