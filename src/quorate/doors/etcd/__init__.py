@@ -5,8 +5,8 @@ sending them to the state machine (`store/etcd`).
 
 The keys are records in the first group, because Redis keys have no history and the times of ranges are not consecutive.
 The users are separate too, so that `root` cannot set the passwords of Redis users. Frames and messages are our own
-code, including the limits against hostile HTTP/2: the threads of grpcio cannot be simulated, h2 costs more than the
-rest of a write, and protobuf's upb is no faster for small messages that must be converted.
+code, including the limits against hostile HTTP/2: the threads of grpcio cannot be simulated, and h2 costs more than the
+rest of a write. The C code of protobuf is no faster, because its messages must still be converted.
 """
 
 from quorate.doors.etcd.replica import Replica
