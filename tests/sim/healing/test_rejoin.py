@@ -28,9 +28,10 @@ def test_all_disks_are_replaced_one_after_the_other(caplog):
     assert "Acknowledged writes may be lost" not in caplog.text
 
 
-@pytest.mark.parametrize("node", [1, 3])
-@pytest.mark.parametrize("first_format", [3, 4])
-def test_a_rebuilt_node_heals_again_if_it_loses_the_record_of_its_admission(node, first_format, monkeypatch):
+@contextlib.contextmanager
+def finalized(first_format, monkeypatch, *counts):
+    """Run a cluster that was founded in this format, and now has format 4."""
+
     def make_node(env, *args, make=simulated.Node, **options):
         made = make(env, *args, **options)
         if not is_upgraded or env.disk.names(""):  # as the identity of its directory would say
@@ -39,15 +40,38 @@ def test_a_rebuilt_node_heals_again_if_it_loses_the_record_of_its_admission(node
 
     is_upgraded = False
     monkeypatch.setattr(simulated, "Node", make_node)
-    with running(keyspaces={}) as bed:
+    with running(*counts, keyspaces={}) as bed:
         bed.world.run(bed.executor(user="admin", password=ADMIN_PASSWORD).admin([b"FINALIZE"]))
         is_upgraded = True
-        bed.write(2, 6)
+        yield bed
+
+
+def lose_the_record(bed, node):
+    bed.host_of(node).crash()
+    bed.host_of(node).disk.remove("founding")
+    bed.host_of(node).restart()
+
+
+STAGES = {
+    "admitted": lambda node: node.links.admissions,
+    "linked": lambda node: node.links.peer_directories(),
+    "has floors": lambda node: node._founding.floors,
+    "has entries": lambda node: node.first.state.applied_index,
+    "rebuilt": lambda node: node._founding.floors and not node._founding.is_rejoining,
+}
+
+
+@pytest.mark.parametrize("stage", STAGES)
+@pytest.mark.parametrize(("node", "write_count"), [(1, 6), (3, 6), (2, 200)])  # from the log, and from a snapshot
+@pytest.mark.parametrize("first_format", [3, 4])
+def test_a_node_heals_again_if_it_loses_the_record_of_its_admission(
+    node, write_count, first_format, stage, monkeypatch
+):
+    with finalized(first_format, monkeypatch) as bed:
+        bed.write(2, write_count)
         bed.wipe(node)
-        bed.until(bed.is_healed)
-        bed.host_of(node).crash()
-        bed.host_of(node).disk.remove("founding")
-        bed.host_of(node).restart()
+        bed.until(lambda: node in bed.live() and STAGES[stage](bed.node(node)), step_s=0.0005)
+        lose_the_record(bed, node)
         bed.wait(1)
         bed.until(bed.is_healed)
         bed.check(node)
@@ -113,7 +137,7 @@ def test_a_keyspace_is_founded_by_nodes_that_have_rejoined():
         assert bed.ask(1, "INCR", "shop:1") == 1
 
 
-def meet_a_stale_node(bed):
+def meet_a_stale_node(bed, *, is_record_lost=False):
     """Node 3 sleeps through its own replacement and that of node 1. With node 2, it is a majority of what it knows."""
     bed.write(1, 6)
     bed.host_of(3).crash()
@@ -126,6 +150,9 @@ def meet_a_stale_node(bed):
     bed.until(lambda: 2 in bed.live() and bed.node(2).links.admissions, step_s=0.0002)
     bed.world.partitions.split([bed.hosts[:3], bed.hosts[3:]])
     bed.host_of(3).restart()
+    if is_record_lost:
+        bed.until(lambda: 3 in bed.live() and bed.node(3).links.admissions, step_s=0.01)
+        lose_the_record(bed, 2)
     bed.wait(6)
     for key, value in bed.acknowledged.items():
         with contextlib.suppress(OperationError, TimeoutError):
@@ -150,6 +177,13 @@ def test_an_admitted_node_does_not_form_a_majority_with_one_that_is_far_behind(m
     caught = pytest.raises(AssertionError, match="two clusters") if plant else contextlib.nullcontext()
     with caught, running(3, 2, keyspaces={"shop": KEYSPACES["shop"]}) as bed:
         meet_a_stale_node(bed)
+
+
+@pytest.mark.parametrize("first_format", [3, 4])
+def test_a_node_that_loses_its_record_while_it_rejoins_forms_no_such_majority(monkeypatch, first_format):
+    monkeypatch.setattr("quorate.server.founding.removed_nodes", lambda _members: [])
+    with finalized(first_format, monkeypatch, 3, 2) as bed:
+        meet_a_stale_node(bed, is_record_lost=True)
 
 
 @pytest.mark.parametrize("is_planted", [False, True])
