@@ -24,7 +24,7 @@ SDIST = ("sqlalchemy==2.1.10", "fea5643722303be9cd9a9bb18924fb451046522d3a83d9b1
 
 def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
     if not find_spec("test") or not find_spec("test.test_sqlite3"):
-        raise NotInstalled("this Python has no tests", package=f"libpython3.{sys.version_info.minor}-testsuite")
+        raise NotInstalled("this Python has no tests", package="a Python with test.test_sqlite3 (built from source)")
     report = tmp_path / "report.json"
     command = [sys.executable, HERE / "cpython_suite.py", "test.test_sqlite3", report]
     subprocess.run(command, cwd=tmp_path, timeout=1800, check=True)

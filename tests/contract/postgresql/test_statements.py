@@ -144,6 +144,7 @@ def test_parameters_come_back_as_they_were_given(sql):
         ("name ILIKE 'ä%'", "lower(a) LIKE lower(b)", "lower(name) LIKE lower('ä%')"),
         ("data @> '[2]'", "jsonb_contains(a, b)", "jsonb_contains(data, '[2]')"),
         ("data ? 'a'", "jsonb_exists(a, b)", "jsonb_exists(data, 'a')"),
+        ("name ~ 'a'", "write regexp_like(a, b)", "regexp_like(name, 'a')"),
         ("name !~ 'a'", "NOT textregexeq(a, b)", "NOT textregexeq(name, 'a')"),
         ("ARRAY[1, stock]", "array_of(a, b)", "array_of(1, stock)"),
         ("tags[1]", "subscript(a, 1)", "subscript(tags, 1)"),

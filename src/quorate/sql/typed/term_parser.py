@@ -62,8 +62,8 @@ def _negated(term: Term, is_negated: object) -> Term:
 
 
 def _call_for(operator: str) -> str:
-    """Return the calls that mean the same as an operator."""
-    forms = SIGNATURES.get(operator.removeprefix("!"), [])
+    """Return the calls that mean the same as an operator between two values."""
+    forms = [one for one in SIGNATURES.get(operator.removeprefix("!"), []) if len(one.arguments) == 2]
     names = [name for name, others in SIGNATURES.items() if name[0].isalpha() and any(one in forms for one in others)]
     return " or ".join(f"{'NOT ' * operator.startswith('!')}{name}(a, b)" for name in names) or "a function"
 
