@@ -286,7 +286,7 @@ class Queue(Exercise):
 class Sessions(Exercise):
     """Numbers its requests and retries them until they are answered: the n-th addition must return n.
 
-    Each step also adds new clients, so a small session table evicts clients all the time, but never the active one.
+    New clients follow each answer, so a small session table evicts clients all the time, but never the active one.
     """
 
     TABLE_COUNT_MAX: Final = 6
@@ -310,10 +310,11 @@ class Sessions(Exercise):
                 self._judge(reply, self._sequence)
             elif getattr(reply, "code", "") == "SESSION":
                 raise Failed("applied twice", f"the session of an active client was forgotten: {reply}")
-        if any(isinstance(reply, int) for reply in replies):
-            self._sequence += 1
-            if self._sequence > 2:
-                await self._expect_refusal(connection, self._request(self._client, self._sequence - 2, b"old"))
+        if not any(isinstance(reply, int) for reply in replies):
+            return  # only a new request renews a session, so further clients could rightly evict it
+        self._sequence += 1
+        if self._sequence > 2:
+            await self._expect_refusal(connection, self._request(self._client, self._sequence - 2, b"old"))
         client = self.rng.getrandbits(60)
         numbers = (0, 1, 1)
         for reply in await self.ask(connection, *(self._request(client, one, b"%d" % client) for one in numbers)):
