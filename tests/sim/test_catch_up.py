@@ -183,6 +183,34 @@ def test_nothing_is_kept_forever_for_a_node_that_is_cut_off_during_a_transfer(op
         run(main())
 
 
+def test_an_idle_range_learns_that_a_snapshot_has_arrived_although_the_answer_was_lost(monkeypatch):
+    receive = transfers.Transfers.receive
+
+    def cut_off_at_the_end(self, sender, range_id, piece, respond, **options):
+        if piece.state is not None:
+            site.world.partitions.isolate(site.late, site.others)
+            respond = lost.append
+        receive(self, sender, range_id, piece, respond, **options)
+
+    async def main():
+        await site.fall_behind()
+        await asyncio.sleep(15)
+        assert (len(lost), site.total("snapshots_received"), site.total("snapshots_sending")) == (1, 1, 0)
+        sent_bytes = site.total("snapshot_sent_bytes")
+        site.world.links.policies.clear()  # on a slow link, a heartbeat is due before the first piece has its answer
+        site.world.partitions.heal()
+        await asyncio.sleep(8)
+        assert site.part(3).replicas[1].raft.leader in (1, 2)
+        assert (site.total("ranges_awake"), site.total("snapshot_sent_bytes")) == (0, sent_bytes)
+        await site.check_copies()
+
+    lost = []
+    monkeypatch.setattr(transfers.Transfers, "receive", cut_off_at_the_end)
+    monkeypatch.setattr(transfers, "PATIENCE", seconds(4))
+    with running(keyspaces=RANGES) as (site, run):
+        run(main())
+
+
 def test_a_log_that_outgrows_the_state_is_dropped_for_a_new_snapshot(monkeypatch):
     async def main():
         await site.receive_half()

@@ -27,6 +27,8 @@ SENDING_COUNT_MAX: Final = 4
 _RETRY_AFTER_S: Final = 0.2
 _REFUSED: Final = Vote("conflict")
 """Versions before `RESUMING_FORMAT` refuse a piece with None, which is also the result of a lost one."""
+_NEEDLESS: Final = Vote("conflict", key=b"")
+"""The receiver already has this state, so Raft can continue after it. Older senders take it for a refusal."""
 
 
 @dataclass(slots=True)
@@ -98,9 +100,11 @@ class Transfers:
         progress = TransferProgress(env.clock, f"{replica.holds.name}: sending a snapshot to node {to}")
         for ordinal in count():
             taken = take_rows(rows, _PIECE_BYTES)
-            if not await self._deliver(
-                replica, hold, Piece(transfer, ordinal, marker, taken, None if taken else state)
-            ):
+            piece = Piece(transfer, ordinal, marker, taken, None if taken else state)
+            answer = await self._deliver(replica, hold, piece)
+            if answer == _NEEDLESS:
+                return True
+            if answer == _REFUSED:
                 hold.release()
                 return False
             if not taken:
@@ -110,8 +114,8 @@ class Transfers:
         self._counts.sent_count += 1
         return True
 
-    async def _deliver(self, replica: RangeReplica, hold: Hold, piece: Piece) -> bool:
-        """Send a piece, again if it or its answer was lost; return whether the peer has stored it."""
+    async def _deliver(self, replica: RangeReplica, hold: Hold, piece: Piece) -> Vote:
+        """Send a piece, again if it or its answer was lost; return `DONE`, `_NEEDLESS` or `_REFUSED`."""
         shared, is_repeated = self._shared, False
         can_resume = shared.context.links.version_of(hold.peer) >= RESUMING_FORMAT
         timeout = shared.context.config.request_timeout * (1 + (_bytes_of(piece.rows) >> 20))
@@ -122,18 +126,23 @@ class Transfers:
                 if is_repeated:
                     marks.hit("ranges: resumed a snapshot")
                     self._counts.resumed_count += 1
-                return True
+                return DONE
+            if result == _NEEDLESS:
+                return _NEEDLESS
             if result is not None or not can_resume or not replica.host.is_running:
                 break
             is_repeated = True
             await asyncio.sleep(_RETRY_AFTER_S)
-        return False
+        return _REFUSED
 
     def receive(self, sender: NodeId, range_id: int, piece: Piece, respond: Respond, *, is_installing: bool) -> None:
         """Store a piece, unless it is a repetition. `is_installing`: an earlier snapshot waits for its checkpoint."""
         copies = self._shared.copies
         if piece.marker.index <= copies.reached(range_id)[0]:
-            respond(DONE if piece.state is not None and range_id in copies.held else _REFUSED)
+            if range_id in copies.held:
+                respond(_NEEDLESS if piece.state is None else DONE)
+            else:
+                respond(_REFUSED)
             return
         arrival = None if is_installing or self._shared.context.wal.is_full else self._arrival(sender, range_id, piece)
         if arrival is None or self._predates_admission(piece):
