@@ -2,7 +2,6 @@
 
 import math
 import re
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, tzinfo
 from decimal import Decimal
@@ -10,14 +9,9 @@ from itertools import count
 from operator import itemgetter
 from typing import Any, Final, Self
 
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.models.sql import compiler
-
 from quorate.django.dialect import with_values
 from quorate.sql import _frameworks, _typed, dbapi
 
-_GENERATORS: Final = frozenset([compiler.__name__, BaseDatabaseSchemaEditor.__module__])
-_CALLER_COUNT_MAX: Final = 24
 _PLACEHOLDER: Final = re.compile(r"%(?:[%s]|\(([^()]*)\)s)")
 _QUESTION_MARK: Final = re.compile(
     r"""(?:\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|--[^\n]*|/\*.*?(?:\*/|\Z))|(\?)""", re.DOTALL
@@ -32,20 +26,6 @@ _WITHOUT_PARAMETERS: Final = frozenset(["create", "alter", "drop", "comment", "s
 # What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.
 _EXTENSION_QUERY: Final = "SELECT 1 FROM pg_extension WHERE extname = %s"
 _TYPE_QUERY: Final = "SELECT oid, typarray FROM pg_type WHERE typname = %s"
-
-
-def _is_from_orm() -> bool:
-    """Return whether Django has written the statement that is being run.
-
-    A mark on its text would be lost in the compilers of other libraries, and in wrappers that add a comment.
-    """
-    frame: Any = sys._getframe(2)
-    for _ in range(_CALLER_COUNT_MAX):
-        if frame.f_code.co_name in {"execute_sql", "_alter_field"} and frame.f_globals["__name__"] in _GENERATORS:
-            return True
-        if (frame := frame.f_back) is None:
-            break
-    return False
 
 
 def _with_question_marks(query: str, *, has_operators: bool) -> tuple[str, list[str]]:
@@ -123,20 +103,19 @@ class OrmCursor(dbapi.Cursor):
         self.last, self._numbers = (query, params), None
         if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
             query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
-        is_generated, verb = _is_from_orm(), next(_typed.words_of(query), "")
+        verb = next(_typed.words_of(query), "")
         if (
             params is not None
             and "%" in query
-            and not is_generated
             and (verb in _WITHOUT_PARAMETERS or _is_script(query) or _MAY_HAVE_POSITION(query))
         ):
             query, params = with_values(query, params), None
         if params is not None:
-            query, names = _with_question_marks(query, has_operators=is_generated or "%s" in query)
+            query, names = _with_question_marks(query, has_operators=not params or "%s" in query)
             if isinstance(params := _in_order(params, names), list | tuple) and verb != "insert":
                 params = [_as_written(one) if isinstance(one, (float, Decimal)) else one for one in params]
-        super().execute(_typed.Generated(query) if is_generated else query, params or ())
-        if not is_generated and self._columns and self._rowcount < 0:
+        super().execute(query, params or ())
+        if self._columns and self._rowcount < 0:
             self._numbers = count(int(self._next_row is not None))
             self._rows = map(itemgetter(0), zip(self._rows, self._numbers, strict=False))
         return self

@@ -4,12 +4,11 @@ from quorate.sql.dbapi.statements import statements_in, words_of
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
 from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
-from quorate.sql.typed.syntax import Generated, Reader, literal, unsupported
+from quorate.sql.typed.syntax import Reader, literal, unsupported
 
 __all__ = [
     "Catalog",
     "ColumnDefinition",
-    "Generated",
     "Hints",
     "IndexDefinition",
     "Reader",

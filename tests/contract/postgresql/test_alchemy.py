@@ -265,12 +265,11 @@ def test_type_outside_the_scope_is_refused_by_name(engines, kind):
         sa.Table("other", sa.MetaData(), Column("value", kind)).create(engines[0])
 
 
-def test_only_raw_sql_is_refused_the_syntax_of_postgresql(engines):
+def test_raw_sql_has_the_syntax_of_postgresql(engines):
     raw = text("SELECT * FROM items WHERE name ILIKE 'z%'")
     with orm.Session(engines[0]) as session:
         for statement in (raw, raw.columns(Item.id), select(Item).from_statement(raw)):
-            with pytest.raises(exc.ProgrammingError, match=r"lower\(a\) LIKE"), session.begin_nested():
-                session.execute(statement)
+            assert len(session.execute(statement).all()) == 2
         assert session.query(Item).filter(text("name ILIKE 'z%'")).count() == 2
 
 

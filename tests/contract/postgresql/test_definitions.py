@@ -11,7 +11,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed.syntax import Generated, Reader
+from quorate.sql.typed.syntax import Reader
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -38,7 +38,7 @@ def ours(postgresql):
 
 def outcome(connection, text):
     try:
-        cursor = connection.execute(Generated(text))
+        cursor = connection.execute(text)
         rows = cursor.fetchall() if cursor.description else []
         return [[json.dumps(one) if isinstance(one, dict) else str(one) for one in row] for row in rows]
     except (psycopg.Error, sqlite3.Error) as error:

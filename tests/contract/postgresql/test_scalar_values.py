@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 from quorate.sql.typed.compiler import compile_statement
-from quorate.sql.typed.syntax import Generated
 from quorate.sqlvalues import letters, library
 from quorate.sqlvalues.dictionary import compare_texts, text_key
 from quorate.sqlvalues.forms import FORMS
@@ -78,7 +77,7 @@ class Pair:
 
     def ours(self, text):
         try:
-            compiled = compile_statement(Generated(text), None)
+            compiled = compile_statement(text, None)
             name = compiled.columns[0].type.name
             return name, [
                 one if one is None else FORMS[name].show(one) for (one,) in self.engine.execute(compiled.text)

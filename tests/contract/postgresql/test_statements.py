@@ -14,7 +14,6 @@ from psycopg.types.json import set_json_loads
 import quorate.sql
 import quorate.sync
 from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.syntax import Generated
 
 SCHEMA = """
 CREATE TABLE shelf (id bigint PRIMARY KEY, label varchar(8) NOT NULL);
@@ -77,7 +76,7 @@ def outcome(connection, text, parameters=(), *, is_ordered=False):
 @pytest.mark.parametrize("text", STATEMENTS)
 def test_a_statement_has_the_outcome_of_postgresql(sql, peer, text):
     is_ordered = "ORDER BY" in text and bool(getattr(Parser(text).statement(), "order", ()))
-    assert outcome(sql, Generated(text), is_ordered=is_ordered) == outcome(peer, text, is_ordered=is_ordered)
+    assert outcome(sql, text, is_ordered=is_ordered) == outcome(peer, text, is_ordered=is_ordered)
 
 
 @pytest.mark.parametrize(
@@ -101,11 +100,11 @@ def test_a_statement_has_the_outcome_of_postgresql(sql, peer, text):
 )
 def test_a_condition_uses_its_index(sql, peer, condition, value, index):
     text = f"SELECT id, stock FROM item WHERE {condition}"
-    plan = str(sql.execute(Generated("EXPLAIN " + text), [value]).fetchall())
+    plan = str(sql.execute("EXPLAIN " + text, [value]).fetchall())
     assert index in plan
     assert "TEMP B-TREE" not in plan
     assert "SCAN item" not in plan or index == "one_label"
-    assert outcome(sql, Generated(text), [value]) == outcome(peer, text.replace("?", "%s"), [value])
+    assert outcome(sql, text, [value]) == outcome(peer, text.replace("?", "%s"), [value])
 
 
 def test_a_value_that_selected_an_index_is_not_kept_for_the_next_one(sql):
@@ -138,23 +137,22 @@ def test_parameters_come_back_as_they_were_given(sql):
 
 
 @pytest.mark.parametrize(
-    ("refused", "advice", "working"),
+    ("operator", "call"),
     [
-        ("stock::text", "CAST(value AS text)", "CAST(stock AS text)"),
-        ("name ILIKE 'ä%'", "lower(a) LIKE lower(b)", "lower(name) LIKE lower('ä%')"),
-        ("data @> '[2]'", "jsonb_contains(a, b)", "jsonb_contains(data, '[2]')"),
-        ("data ? 'a'", "jsonb_exists(a, b)", "jsonb_exists(data, 'a')"),
-        ("name ~ 'a'", "write regexp_like(a, b)", "regexp_like(name, 'a')"),
-        ("name !~ 'a'", "NOT textregexeq(a, b)", "NOT textregexeq(name, 'a')"),
-        ("ARRAY[1, stock]", "array_of(a, b)", "array_of(1, stock)"),
-        ("tags[1]", "subscript(a, 1)", "subscript(tags, 1)"),
+        ("stock::text", "CAST(stock AS text)"),
+        ("name ILIKE 'ä%'", "lower(name) LIKE lower('ä%')"),
+        ("data @> '[2]'", "jsonb_contains(data, '[2]')"),
+        ("data ? 'a'", "jsonb_exists(data, 'a')"),
+        ("name ~ 'a'", "regexp_like(name, 'a')"),
+        ("name !~ 'a'", "NOT textregexeq(name, 'a')"),
+        ("ARRAY[1, stock]", "array_of(1, stock)"),
+        ("tags[1]", "subscript(tags, 1)"),
     ],
 )
-def test_raw_sql_is_refused_with_a_form_that_works(sql, peer, refused, advice, working):
-    with pytest.raises(sqlite3.ProgrammingError) as caught:
-        sql.execute(f"SELECT {refused} FROM item")
-    assert advice in str(caught.value)
-    assert outcome(sql, f"SELECT {working} AS x FROM item") == outcome(peer, f"SELECT {refused} AS x FROM item")
+def test_raw_sql_has_the_operators_of_postgresql_and_calls_that_mean_the_same(sql, peer, operator, call):
+    expected = outcome(peer, f"SELECT {operator} AS x FROM item")
+    assert outcome(sql, f"SELECT {operator} AS x FROM item") == expected
+    assert outcome(sql, f"SELECT {call} AS x FROM item") == expected
 
 
 @pytest.mark.parametrize("one", ["(id = ? AND shelf = 1)", "(id + 0 = ? AND shelf < 2)"])

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from sqlalchemy import URL, Table, TextClause, exc
+from sqlalchemy import URL, Table, exc
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from quorate.api import parse_isolation
@@ -17,16 +17,9 @@ from quorate.sql.alchemy.compilers import COLUMN_TYPES, NamePreparer, ResultCont
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_tables import TypeHints
 from quorate.sql.alchemy.reflection import CatalogReflection
-from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sql.typed.syntax import unsupported
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
-
-
-def _is_generated(context: Any) -> bool:
-    statement = getattr(getattr(context, "compiled", None), "statement", None)
-    while (inner := getattr(statement, "element", None)) is not None:
-        statement = inner  # `text().columns()` and `from_statement` only wrap a text
-    return statement is not None and not isinstance(statement, TextClause)
 
 
 class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
@@ -77,7 +70,7 @@ class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):  # type: 
         # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
         if database.isolation_level is not None and not database.in_transaction and needs_transaction(statement):
             database._begin_for_caller("BEGIN")
-        send(Generated(statement) if _is_generated(context) else statement)
+        send(statement)
 
     def _ask(self, connection: Any, function: Callable[[Any], Any]) -> Any:
         """Like `_call`, for a connection of SQLAlchemy. Its transaction begins and its errors are wrapped as usual."""

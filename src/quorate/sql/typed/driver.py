@@ -159,7 +159,7 @@ class TypedDriver:
         """Run a statement. Without parameters it may be several, and the result is that of the last."""
         try:
             if isinstance(sql, str) and ";" in sql and not parameters:
-                *others, sql = [type(sql)(one) for one in statements_in(sql) if Reader(one).word] or [""]
+                *others, sql = [one for one in statements_in(sql) if Reader(one).word] or [""]
                 for text in others:
                     deque(self._execute_one(text, ()).rows, 0)
             return self._execute_one(sql, parameters)

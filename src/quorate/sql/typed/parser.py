@@ -96,8 +96,6 @@ class Parser(TermParser):
             return Query(nodes.ValueRows(self.listed(lambda: self.enclosed(self.expression))))
         select = nodes.Select([])
         if self.take("distinct on"):
-            form = "row_number() OVER (PARTITION BY ... ORDER BY ...) in a subquery, and keep the rows where it is 1"
-            self._only_generated("DISTINCT ON", form)
             select.distinct_on = self.enclosed(self.expression)
         select.is_distinct = self.take("distinct", "all") == "distinct"
         select.items = self.listed(self._item)
@@ -214,7 +212,6 @@ class Parser(TermParser):
         while not (whole or edited) or self.take(","):
             names, part = self._names() or [self.name()], None
             if self.word == "[" and len(names) == 1:
-                self._only_generated("an assignment to a subscript", "a = with_subscript(a, value, 1)")
                 part = self._suffix(
                     edited.get(names[0]) or nodes.Reference(target.alias or str(target.origin), names[0])
                 )

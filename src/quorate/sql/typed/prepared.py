@@ -15,7 +15,7 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
 
@@ -61,7 +61,7 @@ class Parsed(NamedTuple):
 
 
 def _parse(text: str) -> Parsed:
-    parser = Parser(text, is_handwritten=not isinstance(text, Generated))
+    parser = Parser(text)
     explanation = parser.take("explain query plan", "explain")
     if explanation and parser.take("analyze", "verbose", "( analyze", "( verbose", "( format", "( costs"):
         raise unsupported("EXPLAIN with options", "leave them out")
@@ -70,7 +70,7 @@ def _parse(text: str) -> Parsed:
     )
 
 
-_parse_once: Final = lru_cache(1024, typed=True)(_parse)
+_parse_once: Final = lru_cache(1024)(_parse)
 
 
 def parse(text: str) -> Parsed:

@@ -44,12 +44,6 @@ REFUSED_TYPES: Final = re.compile(
 )
 
 
-class Generated(str):
-    """A statement that an ORM has written. Only such a one may have the query syntax that PostgreSQL alone has."""
-
-    __slots__ = ()
-
-
 def literal(value: str | bytes | float | None) -> str:
     """Return a value of SQLite as SQL."""
     if isinstance(value, str):

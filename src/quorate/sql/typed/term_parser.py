@@ -7,7 +7,7 @@ from typing import Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlvalues import DYNAMIC, SIGNATURES, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
@@ -33,7 +33,6 @@ _RANKS: Final = {
     }.items()
     for word in words.split()
 }
-_FOREIGN_OPERATORS: Final = frozenset([*_OF_POSTGRESQL.split(), "^"])
 _SYNONYMS: Final = {"==": "=", "!=": "<>", "like": "~~", "ilike": "~~*"}
 _CONSTANTS: Final = {"null": None, "true": True, "false": False}
 _CLOCKS: Final = {
@@ -61,23 +60,15 @@ def _negated(term: Term, is_negated: object) -> Term:
     return Operation("not", [term]) if is_negated else term
 
 
-def _call_for(operator: str) -> str:
-    """Return the calls that mean the same as an operator between two values."""
-    forms = [one for one in SIGNATURES.get(operator.removeprefix("!"), []) if len(one.arguments) == 2]
-    names = [name for name, others in SIGNATURES.items() if name[0].isalpha() and any(one in forms for one in others)]
-    return " or ".join(f"{'NOT ' * operator.startswith('!')}{name}(a, b)" for name in names) or "a function"
-
-
 class TermParser(Reader, ABC):
     """The half of `Parser` that knows no clauses."""
 
-    def __init__(self, text: str, *, is_handwritten: bool = False) -> None:
+    def __init__(self, text: str) -> None:
         super().__init__(text)
         # The position or name of each value that the caller gives → the number of its `Parameter`.
         self.parameters: dict[int | str, int] = {}
         # How many values a sequence of parameters needs, and how many placeholders there are.
         self.position_count = self.mark_count = 0
-        self._is_handwritten = is_handwritten
 
     @abstractmethod
     def query(self) -> nodes.Query:
@@ -85,10 +76,6 @@ class TermParser(Reader, ABC):
 
     @abstractmethod
     def _query_after(self, first: nodes.Query) -> nodes.Query: ...
-
-    def _only_generated(self, what: str, form: str) -> None:
-        if self._is_handwritten:
-            raise sql_error("42601", f"{what} is syntax of PostgreSQL that raw SQL cannot use here; write {form}")
 
     def expression(self, rank_min: int = _OR) -> Term:
         """Read an expression, up to an operator of a lower rank."""
@@ -115,8 +102,6 @@ class TermParser(Reader, ABC):
             return self._suffix(left)
         self.place += 1
         name = _SYNONYMS.get(word, word).replace("??", "?") + (self.take("|", "&") if word == "?" else "")
-        if self._is_handwritten and word in _FOREIGN_OPERATORS:
-            self._only_generated(f"the operator {name}", _call_for(name))
         return self._binary(name, left, rank)
 
     def _binary(self, name: str, left: Term, rank: int) -> Term:
@@ -151,8 +136,6 @@ class TermParser(Reader, ABC):
         elif word == "similar to":
             term = Operation("~", [left, FunctionCall("similar_to_escape", [self.expression(_OTHER), *self._escape()])])
         else:
-            if word == "ilike":
-                self._only_generated("ILIKE", "lower(a) LIKE lower(b)")
             term = self._binary("!" * bool(is_negated) + _SYNONYMS.get(word, word), left, _PREDICATE)
             if isinstance(term, Operation):
                 term.operands += self._escape()
@@ -165,14 +148,12 @@ class TermParser(Reader, ABC):
     def _suffix(self, left: Term) -> Term:
         word = self.expect("::", "collate", "at time zone", "[")
         if word == "::":
-            self._only_generated("a cast with ::", f"CAST(value AS {self.word})")
             return self._cast(left)
         if word == "collate":
             self.take("pg_catalog .")
             return nodes.Collate(left, self.name())
         if word != "[":
             return FunctionCall("timezone", [self.expression(_COLLATE), left])
-        self._only_generated("a subscript", "subscript(a, 1) or array_slice(a, 1, 2)")
         bounds, is_slice = list[Term](), False
         while not bounds or self.take("["):
             bounds += [Constant(1), Constant(1) if self.word == ":" else self.expression()]
@@ -250,7 +231,6 @@ class TermParser(Reader, ABC):
         if word == "case":
             term = self._case()
         elif word == "array" and self.word == "[":
-            self._only_generated("ARRAY[a, b]", "array_of(a, b), or pass a list as a parameter")
             term = self._array()
         elif word in ("interval", "date", "time", "timestamp", "timestamptz") and self.word in ("?", "null"):
             term = nodes.Cast(Constant(None) if self.take("null") else self._parameter(), SqlType(word))

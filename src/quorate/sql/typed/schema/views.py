@@ -19,7 +19,7 @@ from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
-from quorate.sql.typed.syntax import Generated, unsupported
+from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
@@ -30,7 +30,7 @@ def _compiled(editor: Editor, text: str, rows: Mapping[str, Relation] | None = N
     schema = TypedSchema(b"", 0, editor.catalog)
     while True:
         try:
-            return compile_statement(Generated(text), schema, rows)
+            return compile_statement(text, schema, rows)
         except NeedsEngineError as missing:
             schema.learn(editor.engine, missing.args[0])
 
