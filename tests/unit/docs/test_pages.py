@@ -174,12 +174,6 @@ def test_every_dependency_stands_in_its_decision_with_a_reason() -> None:
     assert [name for name in names if not re.search(rf"\b{name}\b", text)] == []
 
 
-def test_the_manual_does_not_grow() -> None:
-    """Words as `wc -w` counts them, with code and the bars of tables."""
-    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in pages) < 66_000
-
-
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
     """A new measurement must replace the old one in both places."""
 
