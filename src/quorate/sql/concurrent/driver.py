@@ -374,7 +374,7 @@ class Driver:
         tx, text = self.tx, statement.text
         is_narrow = is_plain and kind is not StatementKind.OTHER
         if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not tx.writes_pages:
-            locking = LockingStatement(tx, self.clock, text, items)
+            locking = LockingStatement(tx, self.clock, text, items, statement.steps)
             try:
                 run = locking.execute()
                 return Outcome(run.rows, run.plan.columns, run.count if statement.changes_rows else -1)
@@ -395,6 +395,9 @@ class Driver:
         may_defer = kind is StatementKind.WRITE and self.space.file.has_library
         with tx.checked_statement() if tx is not None and may_defer else nullcontext():
             try:
+                if statement.steps is not None:
+                    done = [statement.steps(text, parameters) for parameters in items]
+                    return Outcome([row for rows, _ in done for row in rows], (), sum(count for _, count in done))
                 return self._run_as_is(text, items, counts=statement.changes_rows)
             except apsw.ConstraintError as error:
                 if may_defer and is_plain and len(items) == 1 and str(error).startswith("FOREIGN KEY"):

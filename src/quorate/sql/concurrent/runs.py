@@ -11,6 +11,7 @@ from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import (
     RowChange,
     Schema,
@@ -31,7 +32,7 @@ class UnloggableError(Exception):
 class StatementRun:
     """One statement, for each of some sets of parameters. `start` may follow `undo` any number of times."""
 
-    def __init__(self, space: Workspace, plan: Plan, items: Sequence[Any]) -> None:
+    def __init__(self, space: Workspace, plan: Plan, items: Sequence[Any], steps: Steps | None = None) -> None:
         self.plan = plan
         self.ids = {table: IdSupply() for table in (plan.inserted, *plan.renumbered) if table is not None}
         # The keys that SKIP LOCKED has found busy, with the modes of their holders.
@@ -47,6 +48,7 @@ class StatementRun:
         # The keys for its locking clauses, by their patience.
         self.guards: dict[messages.Patience, messages.Keys] = {}
         self._space, self._items = space, items
+        self._steps = steps
         self._locked: dict[tuple[int, Values], RowChange] = {}
         # What `undo` restores; None while there is no savepoint.
         self._before: tuple[int, int, int] | None = None
@@ -62,8 +64,13 @@ class StatementRun:
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         try:
             for parameters in self._items:
-                self.rows += engine.execute(text or plan.text, parameters)
-                self.count += engine.changes()
+                if self._steps is None:
+                    self.rows += engine.execute(text or plan.text, parameters)
+                    self.count += engine.changes()
+                else:
+                    rows, count = self._steps(plan.text, parameters)
+                    self.rows += rows
+                    self.count += count
                 space.deferrals.check_statement(engine)
             if space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)

@@ -22,6 +22,7 @@ from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
 from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
+from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import Head, has_orphan, messages, removed_parents
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
@@ -37,11 +38,14 @@ _ABOUT_OTHER_ROWS: Final = (
 class LockingStatement:
     """One statement of a transaction, for each of some sets of parameters."""
 
-    def __init__(self, transaction: RowTransaction, clock: StatementClock, text: str, items: Sequence[Any]) -> None:
+    def __init__(
+        self, transaction: RowTransaction, clock: StatementClock, text: str, items: Sequence[Any], steps: Steps | None
+    ) -> None:
         # Whether its error has ended the transaction, as with INSERT OR ROLLBACK.
         self.has_rolled_back = False
         self._tx, self._space, self._locks = transaction, transaction.space, transaction.locks
         self._clock, self._text = clock, text
+        self._steps = steps
         self._may_move = transaction.level == READ_COMMITTED
         self._items = items if self._may_move else list(map(kept, items))
         self._run: StatementRun | None = None
@@ -103,7 +107,7 @@ class LockingStatement:
             raise UnloggableError
         # A visit to a version with another schema replaces the plans. The run has to stay, because it has the ids.
         if self._run is None or self._schema != space.head.schema:
-            self._run, self._schema = StatementRun(space, plan, self._items), space.head.schema
+            self._run, self._schema = StatementRun(space, plan, self._items, self._steps), space.head.schema
         if plan.is_lenient and self._obstacles is None:
             self._obstacles = self._run.obstacles()
         self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from typing import Any, Protocol
 
 import apsw
 
@@ -35,6 +36,13 @@ class StatementWatch:
         """Note that the application has control again."""
 
 
+class Steps(Protocol):
+    """Runs a write for which SQLite needs several statements."""
+
+    def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
+        """Run the text and what belongs to it. Return the result, and the number of changed rows."""
+
+
 class Statement:
     """Holds one statement, without the comments after it."""
 
@@ -48,6 +56,7 @@ class Statement:
         "pragma",
         "reads_content",
         "shown",
+        "steps",
         "text",
         "verb",
     )
@@ -68,6 +77,7 @@ class Statement:
         self.reads_content = bool(_CONTENT_PRAGMAS.fullmatch(self.pragma) if self.pragma else _NAMES_TABLE.search(sql))
         # For the driver of the connection, if it has one.
         self.kind: object = None
+        self.steps: Steps | None = None
         self.is_prepared = False
         self.is_readonly = False
         self.columns: Columns = ()
