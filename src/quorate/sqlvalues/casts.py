@@ -4,6 +4,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from quorate.sqlvalues.forms import CASTS, FORMS, CastContext, Converter, TypeCast, same
+from quorate.sqlvalues.json_text import stored_document
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.types import DYNAMIC, FLOAT8, INT8, UNKNOWN, SqlType, sql_error
 
@@ -19,6 +20,8 @@ def _from_dynamic(target: str, context: CastContext, value: Any) -> Any:
         raise sql_error("22P02", f"{value} is not an integer; give its type with CAST")
     if source == "int8" and target == "bool":
         return int(value != 0)
+    if (source, target, context) == (UNKNOWN.name, "jsonb", "explicit"):
+        return stored_document(value)
     found = _base_cast(source, target, "explicit")
     return found.convert(value) if found else FORMS[target].parse(FORMS[source].show(value))
 

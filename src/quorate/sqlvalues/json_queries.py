@@ -2,6 +2,7 @@
 
 import json
 import re
+import sqlite3
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -9,7 +10,7 @@ from typing import Any, Final
 from quorate.sqlvalues.array_text import dumped, flattened, unpacked
 from quorate.sqlvalues.casts import converter
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, form_of, same
-from quorate.sqlvalues.json_text import keys_of, kind_of, members_of, parsed, parts_of, printed, unquoted
+from quorate.sqlvalues.json_text import checked, keys_of, kind_of, members_of, parsed, parts_of, printed, unquoted
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.types import NUMERIC, SqlType, sql_error
 
@@ -84,15 +85,21 @@ def _json_part_text(text: str, key: str | int) -> str | None:
 @function("-> jsonb_object_field(jsonb, text) -> jsonb", "-> jsonb_array_element(jsonb, int4) -> jsonb")
 def _jsonb_part(text: str, key: str | int) -> str | None:
     value = parsed(text)
-    if isinstance(value, dict):
-        return printed(value[key]) if key in value else None
     items = value if isinstance(value, list) else [value]  # PostgreSQL keeps a scalar as an array of one element
-    return printed(items[key]) if isinstance(key, int) and -len(items) <= key < len(items) else None
+    try:
+        if isinstance(value, dict):
+            return printed(value[key]) if key in value else None
+        return printed(items[key]) if isinstance(key, int) and -len(items) <= key < len(items) else None
+    except sqlite3.DataError:  # see `stored_document`
+        return _json_part(text, key) if isinstance(value, dict | list) else text
 
 
 @function("->> jsonb_object_field_text(jsonb, text) -> text", "->> jsonb_array_element_text(jsonb, int4) -> text")
 def _jsonb_part_text(text: str, key: str | int) -> str | None:
-    return unquoted(_jsonb_part(text, key))
+    part = _jsonb_part(text, key)
+    if part and part[0] == '"' and "\\u0000" in part:  # see `stored_document`
+        return "\0".join(map(checked, json.loads(part).split("\0")))
+    return unquoted(part)
 
 
 @function(

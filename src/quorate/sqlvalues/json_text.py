@@ -2,6 +2,7 @@
 
 import json
 import re
+import sqlite3
 from collections.abc import Iterator
 from decimal import Decimal
 from functools import lru_cache
@@ -86,6 +87,16 @@ def printed(value: Any) -> str:
     """Return a value as PostgreSQL prints jsonb."""
     check_depth(text := _printed(value))
     return text
+
+
+def stored_document(text: str) -> str:
+    """Return JSON of an untyped column as jsonb. What jsonb refuses, such as a zero in a string, stays as it is."""
+    try:
+        return printed(parsed(text))
+    except sqlite3.Error as error:
+        if getattr(error, "sqlstate", "") != "54001":  # it is not just nested too deeply
+            parsed(text)
+        return text
 
 
 def kind_of(text: str) -> str:

@@ -70,8 +70,19 @@ def _encode_list(items: list[Any]) -> Any:
     return form_of(_type_of_list(items).name).parse(_array_literal(items))
 
 
+class SpelledJson(str):
+    """The form of a parameter of the type jsonb, with the text that it was made of."""
+
+    __slots__ = ("spelling",)
+    spelling: str
+
+
 def _encode_typed(value: TypedValue) -> Any:
-    return (converter(UNKNOWN, value.type, "assignment") or form_of(value.type.name).parse)(value.text)
+    form = (converter(UNKNOWN, value.type, "assignment") or form_of(value.type.name).parse)(value.text)
+    if value.type.name == "jsonb":
+        form = SpelledJson(form)
+        form.spelling = value.text
+    return form
 
 
 CLASSES["builtins.NoneType"] = PythonClass(UNKNOWN, same)

@@ -117,14 +117,22 @@ def _if_finite(convert: Converter) -> Converter:
     return lambda text: text if text in INFINITIES else convert(text)
 
 
-def _decoder(read: Converter, suffix: str = "") -> Converter:
+def _decoder(read: Converter) -> Converter:
     def decode(text: str) -> Any:
         try:
-            return read(text + suffix)
+            return read(text)
         except (ValueError, TypeError):
             raise sql_error("22008", f"Python has no date or time for {text!r}") from None
 
     return decode
+
+
+def _read_in_utc(text: str) -> datetime:
+    try:
+        return read_moment(text + "Z")
+    except ValueError:  # raw SQL may have stored an offset in an untyped column
+        moment = read_moment(text)
+        return moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC)
 
 
 def _fit(text: str, digit_count: int) -> str:
@@ -267,7 +275,7 @@ for _name in ("date", *STAMPS):
 FORMS["date"] = ValueForm(_parser("date"), str, _decoder(date.fromisoformat))
 FORMS["timestamp"] = ValueForm(_parser("timestamp"), _show, _decoder(read_moment), fit=_fit)
 FORMS["timestamptz"] = ValueForm(
-    _parser("timestamptz"), _if_finite(lambda text: _show(text) + "+00"), _decoder(read_moment, "Z"), fit=_fit
+    _parser("timestamptz"), _if_finite(lambda text: _show(text) + "+00"), _decoder(_read_in_utc), fit=_fit
 )
 FORMS["time"] = ValueForm(
     lambda text: _time_form(_read(text, "time")[1]),

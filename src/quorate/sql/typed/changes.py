@@ -10,6 +10,7 @@ from quorate.sql.typed.queries import compile_common, compile_items
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.scopes import MARK, Scope, Source
 from quorate.sql.typed.sources import compile_origin, stored_table
+from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
@@ -54,7 +55,7 @@ def compile_change(change: nodes.Change, outer: Scope) -> CompiledChange:
             text = f"DELETE FROM {target}" + (f" WHERE EXISTS (SELECT 1{origin}{where})" if origin else where)
         else:
             seen_count = len(scope.unit.tables)
-            assignments = _assignments(change.assignments, table, scope)
+            assignments = _assignments(change.assignments, table, alias, scope)
             # With FROM, SQLite computes all new values first. Otherwise a subquery would see those of earlier rows.
             origin = origin or " FROM (SELECT 1)" * (len(scope.unit.tables) > seen_count or bool(prefix))
             text = f"{verb} {target} SET {assignments}{origin}{where}"
@@ -153,7 +154,7 @@ def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn
     return [one for one in table.columns.values() if one.has_old_default and one not in given]
 
 
-def _assignments(assignments: nodes.Assignments, table: Relation, scope: Scope) -> str:
+def _assignments(assignments: nodes.Assignments, table: Relation, alias: str, scope: Scope) -> str:
     _columns(table, [name for names, _ in assignments for name in names])
     texts = []
     for names, term in assignments:
@@ -165,7 +166,7 @@ def _assignments(assignments: nodes.Assignments, table: Relation, scope: Scope) 
         else:
             terms = term.operands if isinstance(term, nodes.Operation) and term.name == "row" else [term]
             pairs = zip((one for one in columns if not one.is_generated), _stored(terms, columns, scope), strict=True)
-            texts += [f"{quoted(column.name)} = {value}" for column, value in pairs]
+            texts += [f"{quoted(one.name)} = {unless_unchanged(one, alias, value)}" for one, value in pairs]
     return ", ".join(texts)
 
 
@@ -175,9 +176,10 @@ def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope) -> str:
         return f" ON CONFLICT {target} DO NOTHING"
     proposed = Source.of(table, "excluded", "excluded")
     proposed.needs_name = True
+    alias = scope.sources[0].name
     scope = scope.inner(proposed)
     where = f" WHERE {compile_filter(conflict.where, scope)}" if conflict.where else ""
-    return f" ON CONFLICT {target} DO UPDATE SET {_assignments(conflict.assignments, table, scope)}{where}"
+    return f" ON CONFLICT {target} DO UPDATE SET {_assignments(conflict.assignments, table, alias, scope)}{where}"
 
 
 def _conflict_target(conflict: nodes.OnConflict, table: Relation, outer: Scope) -> str:

@@ -34,6 +34,7 @@ from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.sequences import define_sequence
+from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType, sql_error
@@ -75,6 +76,9 @@ class TypedConnection(Driven, Protocol):
 
 class TypedDriver:
     """The part of one connection, to which it refers weakly. It is also the `DefinitionSite`."""
+
+    # Takes the names and types of a result, and returns what replaces `Prepared.decode`.
+    own_decoder: Callable[[Any], Callable[[Any], Any]] | None = None
 
     def __init__(self, connection: TypedConnection, driver: Driver) -> None:
         self.driver, self._connection, self._space = driver, connection, driver.space
@@ -217,8 +221,13 @@ class TypedDriver:
                 self._last_values.forget(prepared.ids)
             try:
                 run = self._run_skipping if prepared.source else self._run_prepared
-                rows, _, count = run(prepared, [values for _, values in items])
-                return Outcome(map(prepared.decode, rows) if prepared.decode else rows, prepared.columns, count)
+                rows, _, count = run(prepared, [with_spellings(values, prepared.spelled) for _, values in items])
+                decode = (
+                    self.own_decoder(prepared.columns)
+                    if self.own_decoder and not parsed.explanation
+                    else prepared.decode
+                )
+                return Outcome(map(decode, rows) if decode else rows, prepared.columns, count)
             except (SchemaChangedError, apsw.SQLError) as error:
                 if isinstance(error, apsw.SQLError) and (is_doubtful or space.head.schema == schema.tag):
                     raise

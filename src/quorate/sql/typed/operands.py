@@ -97,7 +97,8 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
 
 def assigned(value: Value, column: TypedColumn) -> str:
     """Return what a column stores for a value."""
-    sql = coerced(value, column.type, "assignment", f'column "{column.name}"').sql
+    kind = SqlType("json") if column.form and column.form.keeps_spelling else column.type
+    sql = coerced(value, kind, "assignment", f'column "{column.name}"').sql
     if column.identity and not _IS_INTEGER(sql):
         return f"coalesce({sql}, pg_null_identity({literal(column.name)}))"
     return column.form.write.format(sql) if column.form and sql != "NULL" else sql

@@ -15,6 +15,7 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
@@ -86,6 +87,7 @@ class Prepared:
         self.statement.shown = parsed.text
         self.order, self.pinned = compiled.order, compiled.pinned
         self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
+        self.spelled: frozenset[int] = frozenset()
         self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
         decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
@@ -147,6 +149,7 @@ class TypedSchema:
         if parsed.explanation:
             compiled = compiled.source or compiled
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
+        one.spelled = spelled_parameters(parsed.tree, self.catalog)
         if self._length > _KEPT_LENGTH_MAX:
             self._statements, self._length = {}, 0
         self._statements[key] = [one, *variants[:_VARIANT_COUNT_MAX]]

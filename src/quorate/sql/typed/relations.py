@@ -13,6 +13,9 @@ class StoredForm(NamedTuple):
     write: str
     # Turns any value into one that compares with the stored ones as the values do. Empty if those have another order.
     probe: str = ""
+    # Whether it stores JSON as it was given, and whether `read` then sorts its keys; see `spelled_json`.
+    keeps_spelling: bool = False
+    sorts_keys: bool = False
 
 
 class TypedColumn(NamedTuple):

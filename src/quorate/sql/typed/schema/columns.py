@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.relations import Relation, StoredForm, TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.old_forms import DURATION_FORM, JSON_FORM, JSONB_FORM, decimal_reading
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SIGNATURES, SqlType, enum_collation, library
@@ -128,8 +129,7 @@ def _operator(symbol: str, *types: str) -> str:
 def _form(column: ColumnDefinition) -> StoredForm | None:
     kind, declared = column.type, column.stored.declared
     if kind.name == "numeric" and folded(declared) != "text":
-        read = f"pg_numeric_of_real({{0}}, {kind.modifiers[1] if kind.modifiers else 'NULL'})"
-        return StoredForm(read, "pg_real_of_numeric({0})", "pg_real_probe({0})")
+        return StoredForm(decimal_reading(column), "pg_real_of_numeric({0})", "pg_real_probe({0})")
     if column.is_typed:
         return None
     parsed = str(library.cast_template(DYNAMIC, SqlType("timestamp") if kind.name == "interval" else kind, "explicit"))
@@ -138,15 +138,18 @@ def _form(column: ColumnDefinition) -> StoredForm | None:
         written = padded.format(_operator("+", "timestamp", "interval").format(_EPOCH, "{0}"))
         return StoredForm(_operator("-", "timestamp", "timestamp").format(parsed, _EPOCH), written)
     if kind.name == "interval":
-        return StoredForm("pg_interval_of_microseconds({0})", *["pg_microseconds_of_interval({0})"] * 2)
+        return DURATION_FORM
     if kind.name.startswith("time") and declared not in ("datetime", "time"):
         # SQLAlchemy writes six places, but SQLite's own clock none.
         return StoredForm(parsed, padded, padded * (declared in ("DATETIME", "TIME") and not column.stored.default))
     if kind.name.startswith("time") and column.stored.default:  # Django's Now() has written three places
         return StoredForm(parsed, "{0}")
-    if kind.name.startswith("json"):  # SQLite stores a number as such
-        return StoredForm(parsed.format("CAST({0} AS TEXT)"), "{0}")
-    return StoredForm(parsed, "{0}") if kind.name == "inet" else None
+    if kind.name == "json" or (kind.name == "jsonb" and declared == "JSON"):  # SQLAlchemy keeps the order of keys
+        return JSON_FORM
+    if kind.name == "jsonb":
+        return JSONB_FORM
+    # Django does not validate an address when it saves one, so a row may have any text.
+    return StoredForm("{0}", "{0}") if kind.name == "inet" else None
 
 
 @lru_cache(8192)

@@ -93,6 +93,8 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
             "drop that, and define it again afterwards",
         )
     is_copied = not (_is_wider(old, column) and _is_only_cast(using, column))
+    if not old.is_typed and old.type == column.type and old.type.name in ("jsonb", "inet"):  # read without a check
+        using = f"CAST(CAST({using} AS text) AS {column.type})"
     value = compile_expression(using, relation_of(table), target=typed_column(column), relations=editor.catalog).sql
     keys = [(table, one) for one in table.constraints if one.parent and old.name in one.columns]
     keys += [

@@ -15,7 +15,9 @@ from quorate.sql.typed.schema.conversions import convert, keeps_form, untyped_us
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.old_forms import JSONB_FORM
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
+from quorate.sql.typed.schema.upgrade_checks import check_conversion
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import TYPED_MARK, Schema, folded, messages, quoted, without_literals
 from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
@@ -56,12 +58,7 @@ def run_upgrade(editor: Editor) -> None:
     schema = Schema(editor.engine)
     for name in editor.catalog.names():
         if schema.stored_table(name) and not schema.owner_of(name):
-            try:
-                _upgrade_table(editor, editor.find(name))
-            except (sqlite3.DataError, sqlite3.IntegrityError, apsw.ConstraintError) as cause:
-                error = translated(cause, editor.catalog)
-                text = f'nothing was upgraded, because a row of "{name}" does not fit: {error}'
-                raise sql_error(getattr(error, "sqlstate", "22000"), text) from None
+            _upgrade_table(editor, editor.find(name))
 
 
 def _upgrade_table(editor: Editor, old: TableDefinition) -> None:
@@ -75,15 +72,27 @@ def _upgrade_table(editor: Editor, old: TableDefinition) -> None:
         if keeps_form(column, new) or not (column.name in keys or untyped_user(editor, candidate, column.name)):
             table = with_column(table, new)
             values[column.name] = compile_expression(quoted(column.name), _source(column), target=typed_column(new)).sql
-    if values:
-        table = replace(table, is_typed=all(one.is_typed for one in table.columns))
-        convert(editor, with_typed_expressions(table, {*map(folded, values)}), values, is_copied=True)
+    if not values:
+        return
+    table = replace(table, is_typed=all(one.is_typed for one in table.columns))
+    table = with_typed_expressions(table, {*map(folded, values)})
+    check_conversion(editor, old, table, values)
+    try:
+        convert(editor, table, values, is_copied=True)
+    except (sqlite3.DataError, sqlite3.IntegrityError, apsw.ConstraintError) as cause:
+        error = translated(cause, editor.catalog)
+        text = f'nothing was upgraded, because a row of "{old.name}" does not fit: {error}'
+        raise sql_error(getattr(error, "sqlstate", "22000"), text) from None
 
 
 def _source(column: ColumnDefinition) -> Relation:
     """Nothing has checked the values of an untyped column, so each is converted."""
     typed = typed_column(column)
     kind = typed.type if column.is_typed else SqlType(typed.type.name) if typed.form else DYNAMIC
+    if not column.is_typed and kind.name == "jsonb":
+        typed = typed._replace(form=JSONB_FORM)
+    elif not column.is_typed and kind.name == "inet":
+        kind = DYNAMIC
     return Relation("", {folded(column.name): typed._replace(type=kind)})
 
 
