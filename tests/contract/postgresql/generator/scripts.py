@@ -1,0 +1,182 @@
+"""Whole scripts: a schema with rows, and then transactions on one topic."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from enum import Enum
+from typing import NamedTuple
+
+from tests.contract.postgresql.generator import changes, definitions, effects, queries, spelling
+from tests.contract.postgresql.generator.fragments import ORDERED, listed, some_of, sql, words
+from tests.contract.postgresql.generator.scopes import Dice, Relation, Scope
+from tests.contract.postgresql.generator.vocabulary import TYPES
+
+TRANSACTION_COUNT = 12
+
+
+class Role(Enum):
+    STATEMENT = "one statement, with parameters and a count of rows"
+    TEXT = "a definition or several statements, without parameters"
+    INDEX = "a definition that must not change any answer"
+    CHECK = "a query that shows what a statement has left"
+    PROBE = "a query of a second connection that shows what is locked"
+
+
+class Step(NamedTuple):
+    sql: object
+    role: Role = Role.STATEMENT
+
+
+class Transaction(NamedTuple):
+    """Steps that end at the first error. Without an ending there is no BEGIN either, and all steps run."""
+
+    steps: list
+    ending: str = ""
+
+
+def _contents(scope):
+    return [Step(f"SELECT * FROM {table.name}", Role.CHECK) for table in scope.tables]
+
+
+_LOG = Step("SELECT * FROM log", Role.CHECK)
+
+
+def _query(scope):
+    if scope.dice.chance(0.2):
+        return [Transaction([Step(queries.sorted_query(scope))])]
+    return [Transaction([Step(queries.query(scope, queries.any_columns(scope), mark=ORDERED))])]
+
+
+def _join(scope):
+    return [Transaction([Step(queries.star_query(scope))])]
+
+
+def _group(scope):
+    return [Transaction([Step(queries.grouped(scope, queries.any_columns(scope)))])]
+
+
+def _change(scope):
+    """Mostly roll back, so that the tables do not become empty."""
+    ending = scope.dice.choice(["", "COMMIT", "ROLLBACK", "ROLLBACK"])
+    return [Transaction([Step(changes.change(scope)), *_contents(scope)], ending)]
+
+
+def _upsert(scope):
+    return [Transaction([Step(changes.change(scope, changes.upsert)), *_contents(scope)])]
+
+
+def _with_savepoint(dice, steps):
+    if dice.chance(0.8):
+        return steps
+    start, end = sorted(dice.sample(range(len(steps) + 1), 2))
+    ending = Step(dice.choice(["ROLLBACK TO s", "RELEASE s"]), Role.TEXT)
+    return [*steps[:start], Step("SAVEPOINT s", Role.TEXT), *steps[start:end], ending, *steps[end:]]
+
+
+def _migration(scope):
+    """Define first, because PostgreSQL refuses to alter a table that has pending checks."""
+    dice = scope.dice
+    steps = []
+    if dice.chance(0.7):
+        steps.append(Step(definitions.alteration(scope, dice.choice(scope.tables)), Role.TEXT))
+    if dice.chance(0.3):
+        steps.append(Step("SET CONSTRAINTS ALL DEFERRED", Role.TEXT))
+    steps += [Step(changes.change(scope)) for _ in dice.times(1, 3)]
+    if dice.chance(0.2):
+        steps.append(Step("SET CONSTRAINTS ALL IMMEDIATE", Role.TEXT))
+    return [Transaction(_with_savepoint(dice, steps), "COMMIT"), Transaction(_contents(scope))]
+
+
+def _effect(scope):
+    free = listed(f"pg_try_advisory_xact_lock({key})" for key in range(effects.LOCK_COUNT))
+    steps = [Step(effects.with_effect(scope)), Step(f"SELECT {effects.NEXT}", Role.CHECK), _LOG]
+    return [Transaction([*steps, Step(words("SELECT", free), Role.PROBE)], scope.dice.choice(["COMMIT", "ROLLBACK"]))]
+
+
+def _lock(scope):
+    dice = scope.dice
+    steps = [Step(dice.choice([changes.change, effects.locking_query])(scope)) for _ in dice.times(1, 2)]
+    mode = dice.choice(effects.LOCK_MODES)
+    probes = [Step(f"SELECT id FROM {table.name} FOR {mode} SKIP LOCKED", Role.PROBE) for table in scope.tables]
+    return [Transaction(_with_savepoint(dice, steps) + probes, "ROLLBACK")]
+
+
+def _commented_statement(dice):
+    text = spelling.quoted(dice, spelling.awkward_text(dice))
+    name = '"' + spelling.awkward_text(dice)[:20].replace('"', '""') + '"'
+    id = dice.randint(1, 3)
+    statements = [
+        ["INSERT", "INTO log (id, note) VALUES (", id, ",", text, ")"],
+        ["UPDATE", "log SET note =", text, "WHERE", f"id = {id}"],
+        ["DELETE", "FROM log", "WHERE note =", text],
+        ["SELECT", text, "AS", name],
+        ["INSERT", f"INTO a (id) VALUES ({dice.randint(3, 12)})"],  # this can fail, and then undoes the whole text
+    ]
+    parts = dice.choice(statements)
+    for _ in dice.times(0, 2):
+        parts.insert(dice.randint(0, len(parts)), spelling.comment(dice))
+    return words(*parts)
+
+
+def _text(scope):
+    dice = scope.dice
+    text = some_of([_commented_statement(dice) for _ in dice.times(1, 3)], dice.choice(["; ", ";\n", ";;"]))
+    return [Transaction([Step(words(text, dice.choice(["", ";"])), Role.TEXT), _LOG])]
+
+
+class Topic(NamedTuple):
+    transactions: Callable
+    query_depth: int = 1
+    # The shares of tables that have a foreign key, and of those keys that old rows violate.
+    key_share: float = 0
+    orphan_share: float = 0
+    index_count: int = 2
+
+
+TOPICS = {
+    "queries": Topic(_query, query_depth=2),
+    "joins": Topic(_join),
+    "groups": Topic(_group),
+    "changes": Topic(_change, key_share=0.2),
+    "upserts": Topic(_upsert, query_depth=0, index_count=3),
+    "cascades": Topic(_change, key_share=1, index_count=1),
+    "migrations": Topic(_migration, query_depth=0, key_share=0.9, orphan_share=0.6, index_count=1),
+    "effects": Topic(_effect, index_count=1),
+    "locks": Topic(_lock, key_share=0.3, index_count=1),
+    "texts": Topic(_text, query_depth=0, index_count=0),
+}
+
+
+def _schema(scope, topic):
+    dice = scope.dice
+    steps = [
+        Step("CREATE SEQUENCE counter", Role.TEXT),
+        Step("CREATE TABLE log (id integer, n bigint, note text)", Role.TEXT),
+        Step("INSERT INTO log (id) VALUES (1), (2)"),
+    ]
+    for table in scope.tables:
+        has_orphans = dice.chance(topic.orphan_share)
+        steps.append(Step(definitions.create_table(dice, table), Role.TEXT))
+        steps.append(Step(definitions.first_rows(dice, table, has_orphans=has_orphans)))
+        if dice.chance(topic.key_share):
+            steps.append(Step(definitions.foreign_key(dice, table, has_orphans=has_orphans), Role.TEXT))
+    for _ in range(topic.index_count):
+        steps.append(Step(definitions.create_index(dice, dice.choice(scope.tables)), Role.INDEX))
+    return steps
+
+
+def generate(topic_name, seed):
+    """Return the transactions of a script. It has few types and tables, so that its statements meet its indexes."""
+    topic = TOPICS[topic_name]
+    dice = Dice(f"{topic_name} {seed}")
+    types = ("int", "bool", *dice.sample([name for name in TYPES if name not in ("int", "bool")], 2))
+    tables = [definitions.new_table(dice, name, types) for name in definitions.TABLE_NAMES[: dice.randint(1, 3)]]
+    scope = Scope(dice, types, tuple(tables), query_depth=topic.query_depth)
+    steps = _schema(scope, topic)
+    if topic.query_depth and dice.chance(0.4):
+        view = Relation("v", queries.any_columns(scope))
+        steps.append(Step(sql("CREATE VIEW v AS {}", queries.query(scope.for_subquery(), view.columns)), Role.TEXT))
+        scope = replace(scope, relations=(*tables, view))
+    script = [Transaction(steps)]
+    for _ in range(TRANSACTION_COUNT):
+        script += topic.transactions(scope)
+    return script
