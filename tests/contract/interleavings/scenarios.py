@@ -186,16 +186,20 @@ def written(level, tables, *steps):
     return Scenario("an example", level, tables.split(), pairs + ends)
 
 
-def generate(seed):
+def filled(form, rng, **given):
+    """Return a statement with random values for its placeholders."""
+    values = {name: rng.choice(choices) for name, choices in CHOICES.items()}
+    return " ".join(form.format(**given, **values).split())
+
+
+def generate(seed, topics=TOPICS):
     rng = random.Random(seed)
-    topic = rng.choice([*TOPICS, "rows", "foreign keys"])
-    (tables, statements), child = TOPICS[topic], rng.choice(CHILDREN)
+    topic = rng.choice([*topics, *(one for one in ("rows", "foreign keys") if one in topics)])
+    (tables, statements), child = topics[topic], rng.choice(CHILDREN)
     numbers, programs = iter(range(5, 100)), []
     for _ in range(rng.choice([2, 3])):
-        program = []
-        for text in rng.choices(statements, k=rng.randint(1, 4)):
-            values = {name: rng.choice(choices) for name, choices in CHOICES.items()}
-            program.append(" ".join(text.format(n=next(numbers), child=child, **values).split()))
+        forms = rng.choices(statements, k=rng.randint(1, 4))
+        program = [filled(form, rng, n=next(numbers), child=child) for form in forms]
         if rng.random() < 0.25:
             start, end = sorted(rng.sample(range(len(program) + 1), 2))
             program[start:end] = ["SAVEPOINT s", *program[start:end], rng.choice(["ROLLBACK TO s"] * 3 + ["RELEASE s"])]

@@ -15,6 +15,10 @@ from tests.sim.sql.row_bed import RowBed
 SQLITE_SCHEMA = SCHEMA.format(
     without_rowid="WITHOUT ROWID", generated="INTEGER PRIMARY KEY", never_reused="INTEGER PRIMARY KEY AUTOINCREMENT"
 ) + "".join(f"CREATE TRIGGER on_{event} AFTER {event} ON sales BEGIN {body} END;" for event, body in TRIGGERS.items())
+SCHEMAS = {
+    "sqlite": SQLITE_SCHEMA,
+    "postgresql": SCHEMA.format(without_rowid="", generated="serial PRIMARY KEY", never_reused="serial PRIMARY KEY"),
+}
 
 
 def outcome_of(sql, text):
@@ -22,6 +26,8 @@ def outcome_of(sql, text):
         cursor = sql.execute(text)
         rows = cursor.fetchall()
     except sqlite3.IntegrityError as error:
+        if state := getattr(error, "sqlstate", None):
+            return state
         return {"UNIQUE": DUPLICATE, "FOREIGN": ORPHAN, "CHECK": CHECK}[str(error).split()[0]]
     except sqlite3.Error as error:
         state = getattr(error, "sqlstate", repr(error))
@@ -52,18 +58,18 @@ class Quorate:
         return {one: self.running.pop(one).result() for one in sorted(self.running) if self.running[one].done()}
 
 
-def play_all(scenarios, keyspace=""):
+def play_all(scenarios, keyspace="", dialect="sqlite"):
     """Return the moves of each scenario. They use the same connections, as the requests of an application do."""
 
     def work(clients):
         with contextlib.ExitStack() as stack:
             options = {"isolation": "read committed", "isolation_level": None, "check_same_thread": False}
             connections = [
-                quorate.sql.open(db.ranges(keyspace) if keyspace else db, "app", **options) for db in clients
+                quorate.sql.open(db.ranges(keyspace) if keyspace else db, "app", dialect=dialect, **options) for db in clients
             ]
             for sql in connections:
                 stack.callback(sql.close)
-            connections[0].executescript(f"BEGIN; {SQLITE_SCHEMA} COMMIT")
+            connections[0].executescript(f"BEGIN; {SCHEMAS[dialect]} COMMIT")
             system = Quorate(bed, connections, stack.enter_context(futures.ThreadPoolExecutor(3)))
             return [play(scenario, system) for scenario in scenarios]
 

@@ -114,9 +114,9 @@ DIFFERENT = {
 }
 
 
-def kinds_of(scenarios, postgres, keyspace=""):
+def kinds_of(scenarios, postgres, keyspace="", dialect="sqlite"):
     """Return the kinds of differences in each scenario. Raise AssertionError for one that is not documented."""
-    pairs = zip(scenarios, play_all(scenarios, keyspace), strict=True)
+    pairs = zip(scenarios, play_all(scenarios, keyspace, dialect), strict=True)
     return [Comparison(scenario, moves, postgres).kinds() for scenario, moves in pairs]
 
 
