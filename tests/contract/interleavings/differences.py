@@ -15,6 +15,8 @@ The differences have these reasons:
 - A deadlock over a row with several holders is found earlier, because PostgreSQL waits for one holder at a time.
 - A locking clause needs a query of tables, because only that shows which rows it has used.
 - Only referenced keys have locks of their own, which FOR KEY SHARE needs.
+- PostgreSQL counts any update under an exclusive lock as a change of the key, which fails an older FOR KEY SHARE.
+- PostgreSQL's FOR KEY SHARE follows a chain of updates without regard to NOWAIT and SKIP LOCKED.
 """
 
 import itertools
@@ -38,8 +40,10 @@ from tests.contract.interleavings.scenarios import (
 NO_FALSE_ALARM, FREED_KEY = "no false alarm", "freed key"
 BUSY_CHILD, OTHER_ERROR = "busy child", "other error"
 EARLY_DEADLOCK, NEW_PARENT = "early deadlock", "new parent"
+KEPT_KEY, WAITING_NOWAIT = "kept key", "waiting NOWAIT"
 WAITS = "waits"
 CHANGES_KEY = r"UPDATE \w+ SET (id|code|name|active|b) ="
+LOCKS_KEY = r"INSERT INTO parents .* SET (id|\(v, code\)) =|SELECT .* FROM parents .* FOR UPDATE"
 
 
 def table_of(text):
@@ -164,7 +168,7 @@ class Comparison:
         ours, theirs = self.ours[self.at].outcomes, self.theirs[self.at].outcomes
         differing = [one for one in range(3) if ours.get(one, WAITS) != theirs.get(one, WAITS)]
         victim_counts = {[*side.values()].count(DEADLOCK) for side in (ours, theirs)}
-        if victim_counts == {2} and self.ours[self.at].session not in differing:  # the two waiters meet again
+        if 0 not in victim_counts and self.ours[self.at].session not in differing:  # the two waiters meet again
             return OTHER_WAITER
         kinds = (self.kind_for(one, ours.get(one, WAITS), theirs.get(one, WAITS)) for one in differing)
         return next(filter(None, kinds), None)
@@ -201,6 +205,11 @@ class Comparison:
             return OTHER_WAITER
         if is_stale and (text, ours, theirs) == ("COMMIT", None, ORPHAN):
             return NEW_PARENT if by_others("INSERT INTO parents", committed) else None
+        shares_key = "FOR KEY SHARE" in text or table_of(text) in CHILDREN or text == "COMMIT"
+        if is_stale and shares_key and theirs == FAILURE and by_others(LOCKS_KEY, committed):
+            return KEPT_KEY
+        if re.search("FOR KEY SHARE (NOWAIT|SKIP)", text) and ours in (LOCKED, []) and theirs in (WAITS, DEADLOCK):
+            return WAITING_NOWAIT
         is_found_later = any(DEADLOCK in move.outcomes.values() for move in self.theirs[self.at + 1 :])
         if (ours, theirs) == (DEADLOCK, WAITS) and is_found_later:
             return EARLY_DEADLOCK

@@ -65,7 +65,8 @@ def play_all(scenarios, keyspace="", dialect="sqlite"):
         with contextlib.ExitStack() as stack:
             options = {"isolation": "read committed", "isolation_level": None, "check_same_thread": False}
             connections = [
-                quorate.sql.open(db.ranges(keyspace) if keyspace else db, "app", dialect=dialect, **options) for db in clients
+                quorate.sql.open(db.ranges(keyspace) if keyspace else db, "app", dialect=dialect, **options)
+                for db in clients
             ]
             for sql in connections:
                 stack.callback(sql.close)

@@ -75,9 +75,9 @@ def table_keys(
             continue
         # The module of a virtual table caches what it has read, unaware of replays.
         is_virtual = entry.kind == "table" and not entry.root_page
-        if action in _ON_ROWS or action == apsw.SQLITE_ALTER_TABLE:
+        if action in (*_ON_ROWS, apsw.SQLITE_ALTER_TABLE) or (action == apsw.SQLITE_READ and with_reads):
             keys += [origin.owner_of(name) or entry.name, entry.name + messages.REFERENCES]
-        elif action in _ON_SECOND_NAME or (action == apsw.SQLITE_READ and (with_reads or is_virtual)):
+        elif action in _ON_SECOND_NAME or (action == apsw.SQLITE_READ and is_virtual):
             keys.append(entry.name)
     if engine.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, -1):
         keys = [messages.DATABASE]

@@ -3,10 +3,14 @@
 A query with such a clause also selects the identity of each row that it is to lock. In the outermost query the driver
 takes these columns off again. A subquery is wrapped, and passes them to the function LOCK. With SKIP LOCKED, the
 function IS_FREE hides the rows of other transactions before LIMIT counts them.
+
+Two cases follow PostgreSQL's plans. The rows that OFFSET skips are locked too, so such a query is always wrapped, with
+its OFFSET outside. A plain subquery in FROM is part of the query around it, so it only hands its identities to that.
 """
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import apsw
@@ -31,6 +35,8 @@ _AGGREGATE: Final = re.compile(
     r"count|sum|avg|total|min|max|group_concat|string_agg|jsonb?_group_\w+|median|percentile\w*"
 )
 _AFTER_WHERE: Final = ("order", "limit", "window", "returning")
+# SQLite neither flattens a subquery that ends with this, nor moves conditions into it (sqlite.org/optoverview.html).
+_FENCE: Final = "LIMIT -1 OFFSET 0"
 _NOT_AN_ALIAS: Final = re.compile(r",|on|using|join|natural|left|right|full|inner|cross|indexed|not")
 
 
@@ -41,6 +47,8 @@ class Target(NamedTuple):
     row_mode: int
     reference_mode: int
     patience: messages.Patience
+    # Whether these are the rows that an upsert finds. See `upserts.py`.
+    is_conflict: bool = False
 
 
 class _Clause(NamedTuple):
@@ -91,28 +99,34 @@ class LockingRewrite:
         self.outer: list[int] = []
         self._engine, self._schema, self._tokens = engine, schema, tokens
         self._prefix = without_clauses(tokens.text(0, verb_place))
-        self._common_tables = set(_common_table_names(tokens))
+        self._common_tables = list(_common_tables(tokens))
+        # The opening parentheses of the subqueries that were rewritten with the query around them.
+        self._merged: set[int] = set()
         self._visit(0, len(tokens), [])
 
-    def _visit(self, start: int, end: int, inherited: list[_Clause]) -> None:
-        """Rewrite the query in a span, if it is one, and those inside it."""
+    def _visit(self, start: int, end: int, inherited: list[_Clause]) -> list[int]:
+        """Rewrite the query in a span, if it is one, and those inside it. Return its own targets."""
         tokens = self._tokens
         original = tokens.text(start, end)
         own = {place: clause for place in tokens.level(start, end) if (clause := _take_clause(tokens, place))}
         select, passed = tokens.find(("select",), start, end), dict[int, list[_Clause]]()
         if own and (select == end or tokens.find(("insert", "replace"), start, select) < select):
             raise NotSupportedError("FOR UPDATE must end a SELECT; in a write, put that SELECT in parentheses")
+        numbers: list[int] = []
         if select < end and (own or inherited):
             numbers = self._rewrite(select, min(own, default=end), [*own.values(), *inherited], passed)
-            if start == 0:
+            if start == 0 and self._limit_with_offset(select, end) is None:
                 self.outer = numbers
-            elif numbers:
+            elif numbers and start - 1 not in self._merged:
                 self._wrap(start, end, without_clauses(original), numbers)
         self._visit_inside(start, end, passed)
+        return numbers
 
     def _visit_inside(self, start: int, end: int, passed: dict[int, list[_Clause]]) -> None:
         tokens = self._tokens
         for place in tokens.level(start, end):
+            if place in self._merged:
+                continue
             if tokens[place] == "(" and tokens[place + 1] in ("select", "with"):
                 self._visit(place + 1, tokens.closing[place], passed.get(place, []))
             elif tokens[place] == "(":
@@ -120,9 +134,10 @@ class LockingRewrite:
 
     def _rewrite(self, select: int, end: int, clauses: list[_Clause], passed: dict[int, list[_Clause]]) -> list[int]:
         """Add the identities to a query, and return its targets. Clauses for its subqueries go into `passed`."""
-        tokens, first, filters = self._tokens, len(self.targets), []
-        froms = (at for at in tokens.level(select, end) if tokens[at] == "from" and tokens[at - 1] != "distinct")
-        origin = next(froms, end)
+        tokens = self._tokens
+        numbers: list[int] = []
+        filters: list[str] = []
+        origin = self._origin(select, end)
         if (
             tokens[select + 1] == "distinct"
             or tokens.find(_MERGING, select, end) < end
@@ -136,22 +151,62 @@ class LockingRewrite:
         sources = list(self._sources(origin + 1, where))
         if unknown := {name for clause in clauses for name in clause.names} - {alias for _, alias in sources}:
             raise OperationalError(f"the table {min(unknown)} after FOR UPDATE OF is not in the FROM clause")
+        items = self._items(select, origin)
+        has_star = any(tokens[after - 1] == "*" for _, after in items)
+        # A star also selects the identities of a merged subquery, and these have to be the last columns.
+        may_merge = not has_star or len(items) == len(sources) == 1
+        added: list[str] = []
         for place, alias in sources:
             mine = [clause._replace(names=[]) for clause in clauses if not clause.names or alias in clause.names]
-            if tokens[place] == "(":
+            if tokens[place] == "(" and mine and may_merge and self._is_plain(place):
+                self._merged.add(place)
+                inner = self._visit(place + 1, tokens.closing[place], mine)
+                numbers += inner
+                if not has_star:
+                    added += [name for number in inner for name in self._hidden_names(number)]
+            elif tokens[place] == "(":
                 passed[place] = mine
             elif mine and (table := self._table_at(place)) is not None:
                 identity = "".join(f", {quoted(alias)}.{name}" for name in table.identity)
                 patience = min((clause.patience for clause in mine if clause.patience), default=messages.Patience.WAIT)
                 filters += [f"{IS_FREE}({len(self.targets)}{identity})"] * (patience is messages.Patience.SKIP)
                 modes = [max(clause.modes[side] for clause in mine) for side in (0, 1)]
+                numbers.append(len(self.targets))
                 self.targets.append(Target(table, modes[0], modes[1], patience))
-                tokens.texts[origin - 1] += identity + " "
+                pairs = zip(table.identity, self._hidden_names(numbers[-1]), strict=True)
+                added += [f"{quoted(alias)}.{name} AS {hidden}" for name, hidden in pairs]
+        tokens.texts[origin - 1] += "".join(f", {column} " for column in added)
         if filters:
             if where < last:
                 tokens.texts[where] += " ("
             tokens.texts[last - 1] += f"{') AND' if where < last else ' WHERE'} {' AND '.join(filters)} "
-        return list(range(first, len(self.targets)))
+        return numbers
+
+    def _origin(self, select: int, end: int) -> int:
+        """Return the place of FROM, or else the end."""
+        tokens = self._tokens
+        froms = (at for at in tokens.level(select, end) if tokens[at] == "from" and tokens[at - 1] != "distinct")
+        return next(froms, end)
+
+    def _items(self, select: int, origin: int) -> list[tuple[int, int]]:
+        """Return the spans of a select list."""
+        commas = [place for place in self._tokens.level(select, origin) if self._tokens[place] == ","]
+        return [(before + 1, after) for before, after in pairwise([select, *commas, origin])]
+
+    def _is_plain(self, opening: int) -> bool:
+        """Return whether a subquery only joins, filters and computes."""
+        tokens = self._tokens
+        end = tokens.closing[opening]
+        return tokens[opening + 1] == "select" and tokens.find(("order", "limit", "for"), opening + 1, end) == end
+
+    def _limit_with_offset(self, select: int, end: int) -> int | None:
+        """Return the place of LIMIT if it has an offset, which SQLite also takes before a comma."""
+        tokens = self._tokens
+        limit = tokens.find(("limit",), select, end)
+        return limit if tokens[tokens.find(("offset", ",", "for"), limit, end)] in ("offset", ",") else None
+
+    def _hidden_names(self, number: int) -> list[str]:
+        return [f"quorate_{number}_{at}" for at in range(len(self.targets[number].table.identity))]
 
     def _aggregates(self, start: int, end: int) -> bool:
         tokens = self._tokens
@@ -180,7 +235,8 @@ class LockingRewrite:
     def _table_at(self, place: int) -> TableFacts | None:
         """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
         name = self._tokens.name(place)
-        if (name in self._common_tables and self._tokens[place - 1] != ".") or name not in self._schema.entries:
+        is_common = any(name == common and place in scope for common, scope in self._common_tables)
+        if (is_common and self._tokens[place - 1] != ".") or name not in self._schema.entries:
             return None
         if (stored := self._schema.stored_table(name)) is None:
             raise NotSupportedError(
@@ -188,23 +244,48 @@ class LockingRewrite:
             )
         return self._schema.table(self._engine, stored)
 
-    def _wrap(self, start: int, end: int, original: str, numbers: list[int]) -> None:
+    def _shown_names(self, select: int, end: int, original: str) -> list[str]:
+        """Return the names of the columns of a query."""
         from apsw.ext import query_info
 
         try:
             described = query_info(self._engine, f"{self._prefix} SELECT * FROM ({original})").description
-            shown = [quoted(name) for name, _ in described]
-        except apsw.SQLError:  # it refers to the query around it, where it then has to be a single value
-            shown = ["value"]
-        hidden = {n: [f"quorate_{n}_{at}" for at in range(len(self.targets[n].table.identity))] for n in numbers}
-        names = ", ".join([*shown, *(name for some in hidden.values() for name in some)])
-        calls = " AND ".join(f"{LOCK}({number}, {', '.join(some)})" for number, some in hidden.items())
-        texts = self._tokens.texts
-        texts[start - 1] += f"WITH quorate_rows ({names}) AS MATERIALIZED ("
-        texts[end] = f") SELECT {', '.join(shown)} FROM quorate_rows WHERE {calls}{texts[end]}"
+            return [quoted(name) for name, _ in described]
+        except apsw.SQLError:  # it refers to the query around it
+            names: list[str] = []
+            for _, after in self._items(select, self._origin(select, end)):
+                name = self._tokens.name(after - 1)
+                names.append(f"{name}:{len(names)}" if name in names else name)
+            return list(map(quoted, names))
+
+    def _wrap(self, start: int, end: int, original: str, numbers: list[int]) -> None:
+        """Make a query a common table, and select from that the rows which have passed through LOCK."""
+        tokens = self._tokens
+        select = tokens.find(("select",), start, end)
+        name = f"quorate_rows_{numbers[0]}"
+        hidden = {number: ", ".join(self._hidden_names(number)) for number in numbers}
+        if tokens[start - 2] == "exists":
+            shown = "1"
+            declared = name
+        else:
+            shown = ", ".join(self._shown_names(select, end, original))
+            declared = f"{name} ({shown}, {', '.join(hidden.values())})"
+        calls = " AND ".join(f"{LOCK}({number}, {names})" for number, names in hidden.items())
+        locking = f"SELECT {shown} FROM {name} WHERE {calls}"
+        lead = "," if tokens[start] == "with" else "WITH"
+        if (limit := self._limit_with_offset(select, end)) is None:
+            tokens.texts[select] = f"{lead} {declared} AS MATERIALIZED ({tokens.texts[select]}"
+            tokens.texts[end] = f") {locking} {_FENCE}{tokens.texts[end]}"
+        else:  # SQLite computes the rows one by one, until the outer LIMIT has enough
+            tokens.texts[select] = f"{lead} {declared} AS NOT MATERIALIZED ({tokens.texts[select]}"
+            tokens.texts[limit] = f" {_FENCE}) {locking} {tokens.texts[limit]}"
 
 
-def _common_table_names(tokens: Tokens) -> Iterator[str]:
+def _common_tables(tokens: Tokens) -> Iterator[tuple[str, range]]:
+    """Yield the name of each common table, and the places at which it hides a stored one."""
     for start in (place for place, word in enumerate(tokens.words) if word == "with"):
-        end = tokens.find(("select", "values", "insert", "replace", "update", "delete"), start)
-        yield from (tokens.name(at + 1) for at in tokens.level(start, end) if tokens[at] in ("with", "recursive", ","))
+        verb = tokens.find(("select", "values", "insert", "replace", "update", "delete"), start)
+        scope = range(start, tokens.find((")",), start))
+        for place in tokens.level(start, verb):
+            if tokens[place] in ("with", "recursive", ","):
+                yield tokens.name(place + 1), scope

@@ -11,6 +11,7 @@ import apsw
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
 from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert, triggers_choose_ids
 from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.upserts import rewrite_upsert, tables_of_trigger_upserts
 from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
 
 WRITE_VERBS: Final = ("insert", "replace", "update", "delete")
@@ -44,6 +45,8 @@ class Plan:
     is_by_key: bool = False
     # Whether it may skip or replace rows for a duplicate, instead of failing.
     is_lenient: bool = False
+    # Whether it may do so without locking the row in its way, as DO NOTHING does.
+    may_skip: bool = False
     # The same statement, changed to remove the rows that are in its way.
     displacing_text: str = ""
     # See `new_ids.py`: the table for the function, and those whose rows get their ids afterwards.
@@ -52,6 +55,8 @@ class Plan:
     # See `LockingRewrite`.
     targets: list[Target] = field(default_factory=list)
     outer: list[int] = field(default_factory=list)
+    # Those that it has to lock as a whole.
+    locked_tables: list[str] = field(default_factory=list)
 
 
 def _program(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[Any]:
@@ -61,6 +66,11 @@ def _program(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[An
         with contextlib.suppress(UnicodeDecodeError):
             yield from rows
             return
+
+
+def _parameters(text: str) -> list[str]:
+    tokens = Tokens(text)
+    return [tokens.spelled(place) for place, word in enumerate(tokens.words) if word.startswith(("?", ":", "@", "$"))]
 
 
 class Planner:
@@ -137,6 +147,7 @@ class Planner:
         if tokens[verb] in WRITE_VERBS and plan.is_loggable:
             table = self._plan_write(engine, plan, tokens, verb)
         if plan.has_triggers:
+            plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain)
             named = set(map(tokens.name, range(len(tokens))))
             plan.renumbered = [
                 one for one in written if folded(one.name) not in named and is_blind_target(self.schema, one)
@@ -162,16 +173,20 @@ class Planner:
             return table
         end = end_of_rows(tokens, place)
         has_rule = _LENIENT.search(self.schema.entries[folded(name)].sql) is not None
-        plan.is_lenient = has_option or has_rule or tokens[verb] == "replace" or tokens[end] == "on"
+        does_nothing = tokens.find(("nothing",), end) < len(tokens)
+        plan.may_skip = has_option or has_rule or tokens[verb] == "replace" or does_nothing
+        plan.is_lenient = plan.may_skip or tokens[end] == "on"
         needs_ids = tokens[verb] != "update" and not table.primary_key and not table.owner
         if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
             rewrite_insert(tokens, table, place)
             plan.inserted = table
-        # The rest stays only if it has parameters, whose number must not change.
-        rest = tokens.find(("returning",), end)
-        if not any(word.startswith(("?", ":", "@", "$")) for word in tokens.words[end:rest]):
-            head = f"{tokens.text(0, verb)} {'UPDATE' if tokens[verb] == 'update' else 'INSERT'} OR REPLACE "
-            plan.displacing_text = f"{head}{tokens.text(verb + 1 + 2 * has_option, end)} {tokens.text(rest)}"
+        head = f"{tokens.text(0, verb)} {'UPDATE' if tokens[verb] == 'update' else 'INSERT'} OR REPLACE "
+        plan.displacing_text = head + tokens.text(verb + 1 + 2 * has_option, end)
+        # Of the rest only the parameters stay, because their number must not change.
+        if marks := _parameters(tokens.text(end)):
+            plan.displacing_text += f" RETURNING 0 IN ({', '.join(marks)})"
+        if tokens[end] == "on":
+            rewrite_upsert(tokens, table, place, self.keys.key_columns(engine, table), plan.targets)
         return table
 
     def _searches_one_key(self, engine: apsw.Connection, table: TableFacts, text: str, parameters: Any) -> bool:

@@ -1,12 +1,12 @@
 """The keys that row changes have to lock. Two values have the same key if SQLite takes them for equal.
 
 A row has a key, and so has each of its unique values. A value that children can refer to has another one: children
-share it, and only a transaction that removes the value, or locks its row FOR UPDATE, needs it alone. So the update of a
-parent's other columns does not wait for new children, as in PostgreSQL.
+share it, and only a transaction that deletes its row, changes a unique column of it, or locks it FOR UPDATE, needs it
+alone. So the update of a parent's other columns does not wait for new children, as in PostgreSQL.
 """
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -51,6 +51,7 @@ class RowKeys:
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
         self._indexes: dict[str, list[UniqueIndex]] = {}
+        self._key_columns: dict[str, list[ColumnFacts]] = {}
 
     def unique_indexes(self, engine: apsw.Connection, table: TableFacts) -> list[UniqueIndex]:
         """Return the unique indexes of a table."""
@@ -65,6 +66,18 @@ class RowKeys:
                 if folded(one.name) in self._schema.entries
             ]
         return found
+
+    def key_columns(self, engine: apsw.Connection, table: TableFacts) -> list[ColumnFacts]:
+        """Return the columns that a foreign key could refer to."""
+        if (found := self._key_columns.get(table.name)) is None:
+            found = [column for column in table.columns if column.key_rank]
+            found += [column for one in self.unique_indexes(engine, table) if not one.query for column in one.columns]
+            self._key_columns[table.name] = found
+        return found
+
+    def _keeps_keys(self, engine: apsw.Connection, table: TableFacts, old: Values, new: Values | None) -> bool:
+        columns = self.key_columns(engine, table)
+        return new is not None and picked(columns, old) == picked(columns, new)
 
     def _read_index(
         self, engine: apsw.Connection, table: TableFacts, name: str, watched: Iterable[str] = (), *, is_partial: bool
@@ -86,12 +99,24 @@ class RowKeys:
         return UniqueIndex(name, columns, collations, query)
 
     def of_changes(
-        self, engine: apsw.Connection, changes: Iterable[RowChange], *, with_references: bool, defers_all: bool = False
+        self,
+        engine: apsw.Connection,
+        changes: Iterable[RowChange],
+        *,
+        with_references: bool,
+        is_immediate: Callable[[ForeignKey], bool] = bool,
+        conflicts: Mapping[int, messages.Keys] | None = None,
     ) -> tuple[messages.Keys, messages.Keys]:
-        """Return the keys to lock now, and those of deferred foreign keys, which are locked at the commit."""
+        """Return the keys to lock now, and those of deferred foreign keys, which are locked at the commit.
+
+        The keys are in the order of the rows, so that statements with sorted rows cannot be in a deadlock. That is why
+        those of `StatementRun.conflicts` are added here.
+        """
         now: messages.Keys = {}
         later: messages.Keys = {}
-        for change in changes:
+        for position, change in enumerate(changes):
+            if conflicts and position in conflicts:
+                merge(now, conflicts[position])
             table, old, new = self._schema.table(engine, change.table), change.old, change.new
             if change.is_lock or change.table.startswith(TERMS_PREFIX):
                 continue
@@ -105,8 +130,9 @@ class RowKeys:
                 new is None or identity_of(table, change.old_rowid, old) != identity_of(table, change.new_rowid, new)
             ):
                 now[table.name + messages.REMOVALS] = messages.SHARE
-            if table.referrers:
-                add_referenced(now, removed_parents(table, change), messages.WRITE)
+            if table.referrers and old is not None and not self._keeps_keys(engine, table, old, new):
+                removal = RowChange(table.name, change.old_rowid, old, 0, None)
+                add_referenced(now, removed_parents(table, removal), messages.WRITE)
             if new is not None and (old is None or table.primary_key or change.new_rowid != change.old_rowid):
                 now[key_of_row(table, change.new_rowid, new)] = messages.WRITE
             for index in self.unique_indexes(engine, table):
@@ -116,7 +142,7 @@ class RowKeys:
                     if old is not None:
                         now[table.name + messages.REMOVALS] = messages.SHARE
             for pair in added_references(table, change) if with_references and table.references else ():
-                add_referenced(later if defers_all or pair[0].is_deferred else now, [pair], messages.SHARE)
+                add_referenced(now if is_immediate(pair[0]) else later, [pair], messages.SHARE)
         return now, later
 
 

@@ -47,6 +47,8 @@ class StatementRun:
         self.refused_rows: messages.Keys = {}
         # The keys for its locking clauses, by their patience.
         self.guards: dict[messages.Patience, messages.Keys] = {}
+        # The keys of the rows that an upsert has found, by the positions of their locks among the changes.
+        self.conflicts: dict[int, messages.Keys] = {}
         self._space, self._items = space, items
         self._steps = steps
         self._locked: dict[tuple[int, Values], RowChange] = {}
@@ -61,6 +63,7 @@ class StatementRun:
         space.run("SAVEPOINT statement")
         self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted, recorder.size_bytes)
         self.changes, self.rows, self.count, self.error, self.guards, self._locked = [], [], 0, None, {}, {}
+        self.conflicts = {}
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         try:
             for parameters in self._items:
@@ -115,6 +118,16 @@ class StatementRun:
         found_count = len(self.rows) if self.plan.outer else self.count
         return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
 
+    def log_entries(self) -> list[RowChange]:
+        """Return its changes, without the lock of a row that an upsert has then updated."""
+        needless = set()
+        for position in self.conflicts:
+            lock = self.changes[position]
+            for one in self.changes[position + 1 : position + 2]:
+                if (one.table, one.old_rowid, one.old) == (lock.table, lock.old_rowid, lock.old):
+                    needless.add(position)
+        return [one for position, one in enumerate(self.changes) if position not in needless]
+
     def remaining_rows(self, among: messages.Keys) -> messages.Keys:
         """Return those of some keys whose rows the latest run has found, and that the shown version still has."""
         engine, schema, keys = self._space.engine, self._space.planner.schema, dict[str, int]()
@@ -162,7 +175,7 @@ class StatementRun:
 
     def _guard(self, number: int, identity: Values) -> tuple[RowChange | None, messages.Keys]:
         """Return the entry of the log and the keys for a row; none for the empty side of an outer join."""
-        table, row_mode, reference_mode, _ = self.plan.targets[number]
+        table, row_mode, reference_mode, *_ = self.plan.targets[number]
         try:
             values = read_row(self._space.engine.cursor(), table, identity)
         except UnicodeDecodeError:
@@ -171,15 +184,20 @@ class StatementRun:
             return None, {}
         entry = RowChange(table.name, 0 if table.primary_key else identity[0], values, 0, None, is_lock=True)
         keys = {table.name: messages.SHARE}
-        if row_mode or not table.referrers:
+        referenced = list(removed_parents(table, entry)) if reference_mode else []
+        if row_mode or not referenced:
             keys[key_of_row(table, entry.old_rowid, values)] = row_mode or messages.SHARE
-        if reference_mode and table.referrers:
-            add_referenced(keys, removed_parents(table, entry), reference_mode)
+        add_referenced(keys, referenced, reference_mode)
         return entry, keys
 
     def lock(self, number: int, identity: Values) -> bool:
         """See `Recorder`."""
-        if (number, identity) not in self._locked:
+        if self.plan.targets[number].is_conflict:
+            entry, keys = self._guard(number, identity)
+            assert entry is not None, "SQLite has just found the row"
+            self.conflicts[len(self.changes)] = keys
+            self.changes.append(entry)
+        elif (number, identity) not in self._locked:
             entry, keys = self._guard(number, identity)
             if entry is not None:
                 self._locked[number, identity] = entry
@@ -201,6 +219,7 @@ class StatementRun:
         It needs the state before the statement.
         """
         space, found, self.refused_rows = self._space, list[RowChange](), {}
+        proposed: messages.Keys = {}
         schema, code = space.planner.schema, getattr(self.error, "extendedresult", None)
         if code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
             found = self._children()
@@ -221,7 +240,12 @@ class StatementRun:
                 if one.old and one.new:
                     row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old)
                     self.refused_rows |= {one.table: messages.SHARE, row: messages.WRITE}
+            # Or it may be inserting the row that ON CONFLICT would find before the duplicate.
+            if self.error and self.plan.is_lenient:
+                inserts = [one for one in probe.changes if one.old is None]
+                proposed, _ = space.planner.keys.of_changes(space.engine, inserts, with_references=False)
         keys = dict(self.refused_rows)
+        merge(keys, dict.fromkeys(proposed, messages.PASS))
         for one in found:
             row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old or ())
             merge(keys, {one.table: messages.PASS, row: messages.PASS})

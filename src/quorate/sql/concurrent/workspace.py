@@ -26,6 +26,7 @@ from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sqlcore import (
     Changes,
+    ForeignKey,
     Head,
     RowChange,
     RowDiffersError,
@@ -265,6 +266,12 @@ class Workspace:
         """Whether SET CONSTRAINTS makes a foreign key immediate that SQLite may defer."""
         modes = self.deferrals.modes
         return bool(modes) and (self.defers_all or not all(modes.values()))
+
+    def is_immediate(self, key: ForeignKey) -> bool:
+        """Return whether each statement has to leave a foreign key satisfied."""
+        if self.deferrals.modes:
+            return self.deferrals.is_immediate(key)
+        return not (key.is_deferred or self.defers_all)
 
     def check_immediate(self, changes: list[RowChange]) -> None:
         """Raise IntegrityError if some changes, which were made, violate a constraint that is not deferred."""

@@ -108,7 +108,7 @@ class LockingStatement:
         # A visit to a version with another schema replaces the plans. The run has to stay, because it has the ids.
         if self._run is None or self._schema != space.head.schema:
             self._run, self._schema = StatementRun(space, plan, self._items, self._steps), space.head.schema
-        if plan.is_lenient and self._obstacles is None:
+        if plan.may_skip and self._obstacles is None:
             self._obstacles = self._run.obstacles()
         self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))
         return self._run
@@ -126,8 +126,13 @@ class LockingStatement:
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS:
                 obstacles = run.obstacles()
         written, deferred = space.planner.keys.of_changes(
-            space.engine, run.changes, with_references=space.has_foreign_keys, defers_all=space.defers_all
+            space.engine,
+            run.changes,
+            with_references=space.has_foreign_keys,
+            is_immediate=space.is_immediate,
+            conflicts=run.conflicts,
         )
+        merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
         wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
         merge(wanted.setdefault(_WAIT, {}), written)
         if obstacles:
@@ -145,7 +150,10 @@ class LockingStatement:
             self.has_rolled_back = has_rolled_back
             raise run.error
         run.keep()
-        space.log += run.changes
+        entries = run.log_entries()
+        space.log += entries
+        if run.conflicts and any(one.is_lock for one in entries):
+            self._locks.has_guards = True
         self._kept |= written
         for keys in run.guards.values():
             self._kept |= keys
