@@ -18,6 +18,9 @@ SELECT id FROM item WHERE name BETWEEN 'b' AND 'F' OR stock NOT BETWEEN SYMMETRI
 SELECT id, wide IS DISTINCT FROM 10, sold IS TRUE, sold IS NOT FALSE, sold IS UNKNOWN, (price, name) IS NOT NULL FROM item
 SELECT name FROM item ORDER BY name
 SELECT name FROM item ORDER BY name COLLATE "C" DESC
+UPDATE item SET stock = 1 RETURNING (SELECT sum(stock) FROM item)
+UPDATE item SET stock = 1 FROM shelf s WHERE s.id = shelf RETURNING s.label
+INSERT INTO item VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = (SELECT -max(id) FROM item)
 SELECT upper(name) AS name FROM item ORDER BY name DESC NULLS LAST
 SELECT id FROM item ORDER BY price DESC, id
 SELECT id FROM item ORDER BY wide * 2, id

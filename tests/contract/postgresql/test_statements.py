@@ -179,9 +179,6 @@ def test_the_temporary_schema_needs_no_alias(sql, table):
 @pytest.mark.parametrize(
     ("text", "sqlstate"),
     [
-        ("UPDATE item SET stock = 1 RETURNING (SELECT sum(stock) FROM item)", "0A000"),
-        ("UPDATE item SET stock = 1 FROM shelf s WHERE s.id = shelf RETURNING s.label", "0A000"),
-        ("INSERT INTO item VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = (SELECT -max(id) FROM item)", "0A000"),
         ("SELECT made + INTERVAL '1.5' HOUR FROM item", "0A000"),
         ("SELECT json_object(tags, tags) FROM item", "0A000"),
         ("SELECT \"like\"('abc', 'a%')", "0A000"),

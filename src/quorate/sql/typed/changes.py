@@ -1,22 +1,34 @@
 """Compiles INSERT, UPDATE and DELETE."""
 
-import sqlite3
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value, assigned
-from quorate.sql.typed.queries import compile_common, compile_items
-from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.queries import compile_common
+from quorate.sql.typed.relations import Effects, Relation, TypedColumn
+from quorate.sql.typed.returning import compile_returning
+from quorate.sql.typed.row_notes import IS_UNTOUCHED
 from quorate.sql.typed.scopes import MARK, Scope, Source
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
+from quorate.sql.typed.tree_search import parts_of
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
 
 _DEFAULT: Final = nodes.Operation("default", [])
+
+
+class StepPlan(NamedTuple):
+    """What `steps.py` has to do around a statement. Even without any of this, it notes the written rows."""
+
+    effects: Effects
+    # The query for RETURNING.
+    returning: str = ""
+    # Whether that query has columns of FROM or USING. Then each row of the statement begins with its rowid.
+    has_matches: bool = False
 
 
 class CompiledChange(NamedTuple):
@@ -28,41 +40,54 @@ class CompiledChange(NamedTuple):
     # inserts one row. This query gives the rows, and their values count as parameters after those of the statement.
     skipped: tuple[str, ...]
     source: str
+    steps: StepPlan | None
 
 
-def compile_change(change: nodes.Change, outer: Scope) -> CompiledChange:
+def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> CompiledChange:
     """Compile a statement."""
-    prefix, outer = compile_common(change.common, outer)
     table, name = stored_table(change.target, outer)
+    skipped = _skipped_exclusions(change, table)
+    if skipped:  # each row is then a statement of its own
+        effects = Effects()
+    copies = _copies_for_conflicts(change, effects)
+    prefix, outer = compile_common([*change.common, *copies], outer)
     alias = change.target.alias or table.name
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
-    skipped, source = _skipped_exclusions(change, table), ""
+    origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
+    where = f" WHERE {compile_filter(change.where, scope)}" if change.where else ""
+    returning = compile_returning(change, scope, effects)
+    source = ""
     if change.verb == "insert":
         filled, rows = _new_rows(change, table, outer)
         if skipped:
             marks = (f"{MARK}{number}{MARK}" for number, _ in enumerate(filled, len(scope.unit.types)))
             source, rows = f"{prefix}SELECT * FROM ({rows})", f"VALUES ({', '.join(marks)})"
-        text = f"{verb} INTO {target} {_listed(filled)} {rows}"
-        seen_count, body = len(scope.unit.tables), change.rows and change.rows.body
-        text += "".join(_conflict(one, table, scope) for one in change.conflicts if one.constraint not in skipped)
-        if table in scope.unit.tables[seen_count:] and not (isinstance(body, nodes.ValueRows) and len(body.rows) == 1):
-            raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")
+        for copy in copies:  # SQLite fills it at its first use
+            rows = f"SELECT * FROM ({rows}) WHERE (SELECT count(*) FROM ({outer.rows(copy.query).text()})) >= 0"
+        text = f"{verb} INTO {target} {_listed(filled)} {rows}{_conflicts(change, table, scope, skipped, effects)}"
+    elif change.verb == "delete":
+        if returning.note_match:
+            where = f" WHERE (SELECT {returning.note_match}{origin}{where})"
+        elif origin:
+            where = f" WHERE EXISTS (SELECT 1{origin}{where})"
+        text = f"DELETE FROM {target}{where}"
     else:
-        origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
-        where = f" WHERE {compile_filter(change.where, scope)}" if change.where else ""
-        if change.verb == "delete":
-            text = f"DELETE FROM {target}" + (f" WHERE EXISTS (SELECT 1{origin}{where})" if origin else where)
-        else:
-            seen_count = len(scope.unit.tables)
-            assignments = _assignments(change.assignments, table, alias, scope)
-            # With FROM, SQLite computes all new values first. Otherwise a subquery would see those of earlier rows.
-            origin = origin or " FROM (SELECT 1)" * (len(scope.unit.tables) > seen_count or bool(prefix))
-            text = f"{verb} {target} SET {assignments}{origin}{where}"
-    # Here SQLite knows the table only by its own name.
-    columns = _returned(change, outer.inner(Source.of(table, alias, table.name))) if change.returning else []
-    text += " RETURNING " * bool(columns) + ", ".join(f"{one.sql} AS {quoted(one.name)}" for one in columns)
-    return CompiledChange(prefix + text, columns, skipped, source)
+        seen_count = len(scope.unit.tables)
+        assignments = _assignments(change.assignments, table, alias, scope)
+        if returning.note_match:  # SQLite computes all assignments to a column, and stores the last
+            columns = _columns(table, [name for names, _ in change.assignments for name in names])
+            column = min(columns, key=lambda one: one.is_generated)
+            assignments = f"{quoted(column.name)} = {returning.note_match}, {assignments}"
+        # With FROM, SQLite computes all new values first. Otherwise a subquery would see those of earlier rows.
+        origin = origin or " FROM (SELECT 1)" * (len(scope.unit.tables) > seen_count or bool(prefix))
+        text = f"{verb} {target} SET {assignments}{origin}{where}"
+    steps = None
+    if returning.query:
+        steps = StepPlan(effects, prefix + returning.query, has_matches=bool(returning.note_match))
+    elif effects.late_links or (effects.rowid and _upserts_several_rows(change)):
+        steps = StepPlan(effects)
+    return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
 
 
 def _skipped_exclusions(change: nodes.Change, table: Relation) -> tuple[str, ...]:
@@ -70,19 +95,6 @@ def _skipped_exclusions(change: nodes.Change, table: Relation) -> tuple[str, ...
         raise sql_error("42809", "ON CONFLICT DO UPDATE is not supported with exclusion constraints")
     named = {one.constraint for one in change.conflicts if not one.assignments and not one.keys}
     return tuple(name for name in table.exclusions if named & {name, ""})
-
-
-def _returned(change: nodes.Change, scope: Scope) -> list[Value]:
-    seen_count = len(scope.unit.tables)
-    try:
-        columns = compile_items(change.returning, scope)
-    except sqlite3.Error as error:
-        if change.origin and getattr(error, "sqlstate", "") == "42P01":
-            raise unsupported("RETURNING of another table's columns", "return them with a subquery") from error
-        raise
-    if scope.sources[0].relation in scope.unit.tables[seen_count:]:  # it would see the changes, unlike in PostgreSQL
-        raise unsupported("a subquery in RETURNING that reads the changed table", "run it as a statement of its own")
-    return columns
 
 
 def _columns(table: Relation, names: Sequence[str]) -> list[TypedColumn]:
@@ -170,16 +182,60 @@ def _assignments(assignments: nodes.Assignments, table: Relation, alias: str, sc
     return ", ".join(texts)
 
 
-def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope) -> str:
+def _upserts_several_rows(change: nodes.Change) -> bool:
+    if change.rows is None or not any(one.assignments for one in change.conflicts):
+        return False
+    return not isinstance(change.rows.body, nodes.ValueRows) or len(change.rows.body.rows) > 1
+
+
+def _copies_for_conflicts(change: nodes.Change, effects: Effects) -> list[nodes.CommonTable]:
+    """Return items for WITH that hide the changed tables, so that ON CONFLICT does not see the earlier rows."""
+    if not _upserts_several_rows(change):
+        return []
+    copies = []
+    for name in effects.stale_in_conflicts:
+        query = nodes.Query(nodes.Select([(nodes.Star(), "")], nodes.FromItem(name)))
+        copies.append(nodes.CommonTable(name, [], "materialized", query, may_recurse=False))
+    return copies
+
+
+def _conflicts(change: nodes.Change, table: Relation, scope: Scope, skipped: Sequence[str], effects: Effects) -> str:
+    conflicts = [one for one in change.conflicts if one.constraint not in skipped]
+    if not _upserts_several_rows(change):
+        return "".join(_conflict(one, table, scope, "") for one in conflicts)
+    seen_count = len(scope.unit.tables)
+    text = "".join(_conflict(one, table, scope, effects.rowid) for one in conflicts)
+    # A name with a schema, such as public.items, is not hidden by its copy.
+    if any(one is table or folded(one.name) in effects.stale_in_conflicts for one in scope.unit.tables[seen_count:]):
+        raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")
+    return text
+
+
+def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: str) -> str:
+    """With the name of the rowid, the clause fails for a row that the statement has already written."""
     target = _conflict_target(conflict, table, scope)
     if not conflict.assignments:
         return f" ON CONFLICT {target} DO NOTHING"
-    proposed = Source.of(table, "excluded", "excluded")
+    existing = scope.sources[0]
+    if existing.name == "excluded" and any(
+        folded(one.table) == "excluded" for one in parts_of([conflict.assignments, conflict.where], nodes.Reference)
+    ):
+        raise sql_error("42P09", 'table reference "excluded" is ambiguous; give the table an alias')
+    scope = scope.inner(_proposed_row(table))
+    condition = compile_filter(conflict.where, scope) if conflict.where else ""
+    if rowid:
+        condition = f"CASE WHEN {IS_UNTOUCHED}({quoted(existing.qualifier)}.{rowid}) THEN {condition or 1} END"
+    where = f" WHERE {condition}" if condition else ""
+    assignments = _assignments(conflict.assignments, table, existing.name, scope)
+    return f" ON CONFLICT {target} DO UPDATE SET {assignments}{where}"
+
+
+def _proposed_row(table: Relation) -> Source:
+    """Return `excluded`. It is in no index, and SQLite does not give it the collations of the columns."""
+    columns = {name: one._replace(stored_collation="") for name, one in table.columns.items()}
+    proposed = Source.of(table._replace(columns=columns, term_indexes=()), "excluded", "excluded")
     proposed.needs_name = True
-    alias = scope.sources[0].name
-    scope = scope.inner(proposed)
-    where = f" WHERE {compile_filter(conflict.where, scope)}" if conflict.where else ""
-    return f" ON CONFLICT {target} DO UPDATE SET {_assignments(conflict.assignments, table, alias, scope)}{where}"
+    return proposed
 
 
 def _conflict_target(conflict: nodes.OnConflict, table: Relation, outer: Scope) -> str:

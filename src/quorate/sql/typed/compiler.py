@@ -4,11 +4,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.changes import compile_change
+from quorate.sql.typed.changes import StepPlan, compile_change
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Relation, Relations, TypedColumn
+from quorate.sql.typed.relations import Effects, Relation, Relations, TypedColumn
 from quorate.sql.typed.scopes import MARK, Scope, Source, Unit, computed_once
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
@@ -27,6 +27,7 @@ class Compiled(NamedTuple):
     # See `CompiledChange`.
     skipped: tuple[str, ...] = ()
     source: "Compiled | None" = None
+    steps: StepPlan | None = None
 
 
 def compile_expression(
@@ -59,6 +60,7 @@ def compile_tree(
     types: Sequence[SqlType | None],
     values: Sequence[Any],
     rows: Mapping[str, Relation] | None = None,
+    effects: Effects | None = None,
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
     unit = Unit(relations, compile_term, compile_query, types, values)
@@ -66,14 +68,17 @@ def compile_tree(
     for source in scope.sources:
         source.needs_name = True
     if isinstance(tree, nodes.Change):
-        text, columns, skipped, query = compile_change(tree, scope)
+        text, columns, skipped, query, steps = compile_change(tree, scope, effects or Effects())
     else:
         columns = (found := scope.rows(tree)).columns
         text, skipped, query = found.text(names=[one.name for one in columns]), (), ""
+        steps = None
     shown = [
         TypedColumn(one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "") for one in columns
     ]
-    return _unmarked(text, shown, unit)._replace(skipped=skipped, source=_unmarked(query, [], unit) if query else None)
+    return _unmarked(text, shown, unit)._replace(
+        skipped=skipped, source=_unmarked(query, [], unit) if query else None, steps=steps
+    )
 
 
 def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:

@@ -22,6 +22,7 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
 from quorate.sql.typed.last_values import LastValues
+from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
@@ -63,6 +64,7 @@ class ConnectionFunctions:
         connect: Callable[[], sqlite3.Connection],
     ) -> None:
         self.locks = AdvisoryLocks(session)
+        self.row_notes = RowNotes(engine)
         self._engine, self._session, self._connect = (
             engine,
             session,

@@ -35,6 +35,7 @@ from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.sequences import define_sequence
 from quorate.sql.typed.spelled_json import with_spellings
+from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType, sql_error
@@ -214,7 +215,12 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, False, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if len(items) > 1 and (prepared.pinned or prepared.source or isinstance(parsed.tree, nodes.Query)):
+            if len(items) > 1 and (
+                prepared.pinned
+                or prepared.source
+                or (prepared.steps and prepared.steps.returning)
+                or isinstance(parsed.tree, nodes.Query)
+            ):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             if prepared.ids:
@@ -246,6 +252,8 @@ class TypedDriver:
         statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]
         if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
             statement, given = Statement(self._space.engine, short[0]), [short[1]]
+        if prepared.steps is not None:
+            statement = SteppedWrite(self.driver, prepared.steps, items[0]).added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)
 
     def _run_skipping(self, prepared: Prepared, items: list[Any]) -> Outcome:

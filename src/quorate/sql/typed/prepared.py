@@ -10,6 +10,7 @@ from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
+from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
@@ -88,6 +89,7 @@ class Prepared:
         self.order, self.pinned = compiled.order, compiled.pinned
         self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
         self.spelled: frozenset[int] = frozenset()
+        self.steps = compiled.steps
         self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
         decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
@@ -145,7 +147,7 @@ class TypedSchema:
             if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
                 return one
         with in_zone(zone):
-            compiled = compile_tree(parsed.tree, self, types, values)
+            compiled = compile_tree(parsed.tree, self, types, values, effects=effects_of(parsed.tree, self.catalog))
         if parsed.explanation:
             compiled = compiled.source or compiled
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))

@@ -1,9 +1,12 @@
 """What the compiler of statements knows about tables and views."""
 
 from collections.abc import Mapping
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.sqlvalues import SqlType
+
+if TYPE_CHECKING:
+    from quorate.sql.typed.referential_actions import SchemaLinks
 
 
 class StoredForm(NamedTuple):
@@ -74,6 +77,20 @@ class Relation(NamedTuple):
     def enums(self) -> Mapping[str, tuple[str, ...]]:
         """See `Relations`."""
         return self.enum_types
+
+
+class Effects(NamedTuple):
+    """How a write could see its own effects; see `effects.py`. The defaults leave the whole write to SQLite."""
+
+    # A name for the rowid of its table.
+    rowid: str = ""
+    # The foreign keys, if their actions have to wait for its last row.
+    late_links: "SchemaLinks | None" = None
+    # The folded names of the tables that RETURNING reads, and of those among them that the write may change.
+    read_by_returning: tuple[str, ...] = ()
+    stale_in_returning: frozenset[str] = frozenset()
+    # The tables, views and items of WITH that ON CONFLICT names, and whose rows the write may change.
+    stale_in_conflicts: tuple[str, ...] = ()
 
 
 class Relations(Protocol):

@@ -1,0 +1,170 @@
+"""Finds out whether a write could see its own effects.
+
+In PostgreSQL, all parts of a statement read the state before it, and referential actions run after its last row.
+SQLite finishes each row, with its actions and its RETURNING, before it begins the next one. For most statements that
+makes no difference, and they run as they are. The others need `steps.py`.
+
+The sets of tables here may be too large, for example if a column has the name of a table. That only costs time.
+"""
+
+from collections.abc import Iterable
+from graphlib import CycleError, TopologicalSorter
+from typing import NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.referential_actions import SchemaLinks
+from quorate.sql.typed.relations import Effects
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.tree_search import parts_of
+from quorate.sqlcore import ROWID_NAMES, SchemaEntry, Tokens, folded
+
+
+class _Event(NamedTuple):
+    """What happens to some rows of a table. All names are folded."""
+
+    table: str
+    # None if the rows are deleted.
+    updated: frozenset[str] | None
+
+
+class _Action(NamedTuple):
+    """What a foreign key does after an event, such as "cascade" or "restrict"."""
+
+    parent: str
+    child: str
+    name: str
+
+
+def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
+    """Return what the compiler has to prevent for a statement."""
+    if isinstance(change, nodes.Query):
+        return Effects()
+    table = catalog.describe(str(change.target.origin))
+    if table is None or table.kind != "table" or change.target.schema not in ("", "main", "temp"):
+        return Effects()
+    if change.resolution:  # only SQLite has OR FAIL and its relatives, so its rules apply
+        return Effects()
+    actions = _actions(_first_event(change), catalog)
+    effects = Effects(rowid=_rowid_name(table))
+    if _depend_on_timing(actions):
+        effects = effects._replace(late_links=SchemaLinks(catalog))
+    returned = _read_tables(_named_tables(change.returning), change, catalog)
+    in_conflicts = sorted(_named_tables(change.conflicts))
+    if not (effects.late_links or returned or in_conflicts):
+        return effects
+    changed = _with_triggered({folded(table.name), *(one.child for one in actions)}, catalog)
+    if not all(_has_visible_changes(name, catalog) for name in changed):
+        return Effects()
+    return effects._replace(
+        read_by_returning=tuple(sorted(returned)),
+        stale_in_returning=frozenset(returned & changed),
+        stale_in_conflicts=tuple(name for name in in_conflicts if _read_tables([name], change, catalog) & changed),
+    )
+
+
+def _rowid_name(table: TableDefinition) -> str:
+    if "rowid" in table.stored:
+        return ""
+    return next((name for name in ROWID_NAMES if table.column(name) is None), "")
+
+
+def _has_visible_changes(name: str, catalog: Catalog) -> bool:
+    """SQLite's hook cannot show rows with virtual columns, and the catalog lacks a table that a temporary one hides."""
+    table = catalog.describe(name)
+    namesakes = [one for one in catalog.entries if one.kind != "trigger" and folded(one.name) == name]
+    return table is not None and len(namesakes) == 1 and not any(one.stored.is_virtual for one in table.columns)
+
+
+# -- what a statement changes --------
+
+
+def _first_event(change: nodes.Change) -> _Event:
+    table = folded(str(change.target.origin))
+    if change.verb == "delete":
+        return _Event(table, None)
+    assignments = [*change.assignments, *(one for conflict in change.conflicts for one in conflict.assignments)]
+    return _Event(table, frozenset(folded(name) for names, _ in assignments for name in names))
+
+
+def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
+    """Return the actions that an event may cause, directly or through other actions."""
+    actions: list[_Action] = []
+    events = [first]
+    for event in events:
+        parent = catalog.describe(event.table)
+        if parent is None or event.updated == frozenset():
+            continue
+        generated = {folded(one.name) for one in parent.columns if one.generated}
+        for child, key in catalog.referrers(event.table):
+            if event.updated is None:
+                name = key.on_delete
+            elif (event.updated | generated).isdisjoint(map(folded, key.parent_columns)):
+                continue
+            else:
+                name = key.on_update
+            if name == "no action":
+                continue
+            actions.append(_Action(event.table, folded(child.name), name))
+            caused = _Event(folded(child.name), frozenset(map(folded, key.columns)))
+            if event.updated is None and name == "cascade":
+                caused = caused._replace(updated=None)
+            if name != "restrict" and caused not in events:
+                events.append(caused)
+    return actions
+
+
+def _depend_on_timing(actions: list[_Action]) -> bool:
+    """Return whether actions lead back to an earlier table, or one of them changes what RESTRICT looks at."""
+    order = TopologicalSorter[str]()
+    for action in actions:
+        order.add(action.child, action.parent)
+    try:
+        order.prepare()
+    except CycleError:
+        return True
+    changed = {one.child for one in actions if one.name != "restrict"}
+    return any(one.name == "restrict" and one.child in changed for one in actions)
+
+
+def _with_triggered(tables: set[str], catalog: Catalog) -> set[str]:
+    """Add the tables that the application's triggers may change."""
+    found = list(tables)
+    for name in found:
+        triggers = [one for one in catalog.attached(name, "trigger") if not HELPER.fullmatch(one.name)]
+        reached = {other for trigger in triggers for other in _tables_in(trigger, catalog)}
+        if name not in tables:
+            reached.update(folded(child.name) for child, _ in catalog.referrers(name))
+        found.extend(reached.difference(found))
+    return set(found)
+
+
+# -- what it reads --------
+
+
+def _named_tables(part: object) -> set[str]:
+    """Return the folded names that follow FROM in a part of a tree."""
+    return {folded(one.origin) for one in parts_of(part, nodes.FromItem) if isinstance(one.origin, str)}
+
+
+def _tables_in(entry: SchemaEntry, catalog: Catalog) -> set[str]:
+    """Return the tables and views that a view or a trigger names."""
+    tokens = Tokens(entry.sql)
+    names = catalog.by_name.keys() & map(tokens.name, range(len(tokens)))
+    return {name for name in names if catalog.by_name[name].kind != "index"}
+
+
+def _read_tables(names: Iterable[str], change: nodes.Change, catalog: Catalog) -> set[str]:
+    """Return the tables behind some names, which may be those of views or of the statement's WITH."""
+    tables = set()
+    found = list(set(names))
+    for name in found:
+        reached = _named_tables([one for one in change.common if folded(one.name) == name])
+        entry = catalog.by_name.get(name)
+        if entry is not None and entry.kind == "view":
+            reached |= _tables_in(entry, catalog)
+        elif entry is not None and entry.kind == "table":
+            tables.add(name)
+        found.extend(reached.difference(found))
+    return tables

@@ -1,0 +1,154 @@
+"""Runs CASCADE, SET NULL, SET DEFAULT and RESTRICT after the last row of a statement, as PostgreSQL does.
+
+SQLite's own foreign keys are off meanwhile. Each removed key joins a queue, and so do the keys that the actions remove
+in turn. Unlike SQLite's recursion, which ends after 1,000 levels, the queue allows a chain of any length.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import apsw
+
+from quorate.sql.databases.errors import broken_foreign_key
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.columns import typed_column
+from quorate.sql.typed.schema.errors import translated
+from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition, listed
+from quorate.sql.typed.schema.resolution import column_in
+from quorate.sqlcore import ColumnFacts, ForeignKey, Values, picked, quoted
+
+
+def _facts(table: TableDefinition, names: Sequence[str]) -> tuple[ColumnFacts, ...]:
+    columns = [column_in(table, name) for name in names]
+    return tuple(
+        ColumnFacts(table.columns.index(one), one.name, one.stored.declared, one.stored.collation, key_rank=0, hidden=0)
+        for one in columns
+    )
+
+
+class _Link:
+    """A foreign key with its statements. Their parameters are the parent's old values, and then its new ones."""
+
+    def __init__(self, child: TableDefinition, constraint: ConstraintDefinition, parent: TableDefinition) -> None:
+        self.constraint = constraint
+        self.key = ForeignKey(
+            child.name,
+            _facts(child, constraint.columns),
+            parent.name,
+            _facts(parent, constraint.parent_columns),
+            constraint.is_deferrable,
+            constraint.is_deferred,
+            acts_on_update=constraint.on_update not in ("no action", "restrict"),
+            acts_on_delete=constraint.on_delete not in ("no action", "restrict"),
+        )
+        children = f"FROM {quoted(child.name)} WHERE {self._has_old_values(constraint.columns)}"
+        parents = f"FROM {quoted(parent.name)} WHERE {self._has_old_values(constraint.parent_columns)}"
+        self.has_child = f"SELECT EXISTS (SELECT 1 {children})"
+        self.has_orphan = f"SELECT iif(EXISTS (SELECT 1 {parents}), 0, EXISTS (SELECT 1 {children}))"
+        self.delete = f"DELETE {children}"
+        width = len(constraint.columns)
+        self.set_new = self._update([f"?{width + number + 1}" for number in range(width)])
+        self.set_null = self._update(["NULL"] * width)
+        self.set_default = self._update([typed_column(column_in(child, name)).default for name in constraint.columns])
+
+    def _has_old_values(self, names: Sequence[str]) -> str:
+        pairs = enumerate(zip(names, self.key.parent_columns, strict=True), 1)
+        return " AND ".join(f"{quoted(name)} = ?{at} COLLATE {quoted(like.collation)}" for at, (name, like) in pairs)
+
+    def _update(self, values: Sequence[str]) -> str:
+        names = self.constraint.columns
+        assignment = f"{listed(names)} = ({', '.join(values)})"
+        return f"UPDATE OR ABORT {quoted(self.key.child)} SET {assignment} WHERE {self._has_old_values(names)}"
+
+
+class _TableLinks(NamedTuple):
+    """The foreign keys of which a table is the child, and those of which it is the parent."""
+
+    references: list[_Link]
+    referrers: list[_Link]
+    has_triggers: bool
+
+
+class SchemaLinks:
+    """The foreign keys of one version of a schema, with those of temporary tables. It reads them on demand."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._tables: dict[str, _TableLinks] = {}
+
+    def of_table(self, name: str) -> _TableLinks:
+        """Return the keys in the order of their definitions, in which PostgreSQL acts on them."""
+        if name not in self._tables:
+            links = _TableLinks([], [], bool(self._catalog.attached(name, "trigger")))
+            if (table := self._catalog.describe(name)) is not None:
+                for key in table.constraints:
+                    if key.parent and (parent := self._catalog.describe(key.parent)) is not None:
+                        links.references.append(_Link(table, key, parent))
+                links.referrers.extend(_Link(child, key, table) for child, key in self._catalog.referrers(name))
+            self._tables[name] = links
+        return self._tables[name]
+
+    def violation(self, key: ForeignKey) -> Exception:
+        """Return the error for a key. SQLite's code makes the driver wait for those who are removing the children."""
+        error = translated(broken_foreign_key(key), self._catalog)
+        vars(error)["extendedresult"] = apsw.SQLITE_CONSTRAINT_FOREIGNKEY
+        return error
+
+
+class ActionQueue:
+    """What the foreign keys still require of one statement."""
+
+    def __init__(self, engine: apsw.Connection, links: SchemaLinks) -> None:
+        self._engine = engine
+        self._links = links
+        # The old values of a parent, and its new ones unless it was deleted.
+        self._removed: deque[tuple[_Link, Values, Values | None]] = deque()
+        # The values that a child may have without a parent, as an ordered set.
+        self._in_doubt: dict[tuple[_Link, Values], None] = {}
+
+    def note(self, update: apsw.PreUpdate) -> None:
+        """Handle a row that is about to change."""
+        references, referrers, _ = self._links.of_table(update.table_name)
+        if not (references or referrers):
+            return
+        old_row = update.old
+        new_row = update.new
+        for link in referrers:
+            old = old_row and picked(link.key.parent_columns, old_row)
+            new = new_row and picked(link.key.parent_columns, new_row)
+            if old and old != new and None not in old:
+                self._removed.append((link, old, new))
+        for link in references:
+            old = old_row and picked(link.key.child_columns, old_row)
+            new = new_row and picked(link.key.child_columns, new_row)
+            if new and new != old and None not in new:
+                self._in_doubt[link, new] = None
+
+    def run(self) -> None:
+        """Run all actions. `note` must see the rows that they change."""
+        execute = self._engine.cursor().execute
+        while self._removed:
+            link, old, new = self._removed.popleft()
+            action = link.constraint.on_delete if new is None else link.constraint.on_update
+            if action == "restrict":
+                if execute(link.has_child, old).get:
+                    raise self._links.violation(link.key)
+            elif action == "cascade":
+                if new is None:
+                    execute(link.delete, old)
+                else:
+                    execute(link.set_new, old + new)
+            elif action == "set null":
+                execute(link.set_null, old)
+            elif action == "set default":
+                execute(link.set_default, old)
+            # A default may be the removed value itself, and a trigger may have made an action skip a row.
+            if action in ("no action", "set default") or self._links.of_table(link.key.child).has_triggers:
+                self._in_doubt[link, old] = None
+
+    def broken_keys(self) -> Iterator[ForeignKey]:
+        """Yield the keys for which the statement and its actions have left a child without a parent."""
+        for link, values in self._in_doubt:
+            if self._engine.execute(link.has_orphan, values).get:
+                yield link.key

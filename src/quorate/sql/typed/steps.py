@@ -1,0 +1,156 @@
+"""Runs a write that would see its own effects if SQLite ran it as one statement. `effects.py` finds these.
+
+1. SQLite changes the rows of the statement's own table.
+2. The referential actions run, if their time matters (`referential_actions.py`).
+3. A query computes RETURNING, if SQLite cannot. For its subqueries, the changes are taken back inside a savepoint.
+
+To the driver, all steps are one statement. They have one snapshot, and run again together if that was stale.
+"""
+
+import copy
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import apsw
+
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.locking_clauses import without_clauses
+from quorate.sql.dbapi.inlining import inlined
+from quorate.sql.dbapi.statements import Statement
+from quorate.sql.typed.changes import StepPlan
+from quorate.sql.typed.connection_functions import ConnectionFunctions
+from quorate.sql.typed.referential_actions import ActionQueue
+from quorate.sql.typed.scopes import MARK
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import TERMS_PREFIX, ForeignKey, RowChange, Schema, folded, replay
+
+_FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
+
+
+class SteppedWrite:
+    """The `Steps` of one statement on one connection. The values are the parameters for the query of step 3."""
+
+    def __init__(self, driver: Driver, plan: StepPlan, values: Sequence[Any]) -> None:
+        assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
+        # A transaction keeps the writes that it may have to repeat, but has to end when its connection is dropped.
+        self._driver: Driver = weakref.proxy(driver)
+        self._space = driver.space
+        self._engine = driver.space.engine
+        self._notes = driver.companion.row_notes
+        self._plan = plan
+        self._values = values
+
+    def added_to(self, shared: Statement) -> Statement:
+        """Return a copy of a statement that has these steps."""
+        statement = copy.copy(shared)
+        statement.steps = self
+        return statement
+
+    def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
+        """See `Steps`. After an error, nothing has changed."""
+        inverse: list[RowChange] = []
+        self._space.run("SAVEPOINT steps")
+        try:
+            with self._collecting(inverse), self._acting_late(), self._watching(self._notes.note_written):
+                rows = self._engine.execute(text, parameters).fetchall()
+                count = self._engine.changes()
+            if rows and self._plan.returning:
+                with self._taken_back(inverse):
+                    rows = self._returned(rows)
+            self._space.run("RELEASE steps")
+        except BaseException:
+            self._roll_back_to("steps")
+            raise
+        finally:
+            self._notes.clear()
+        return rows, count
+
+    def _roll_back_to(self, savepoint: str) -> None:
+        if self._engine.in_transaction:  # some errors end it
+            self._space.run(f"ROLLBACK TO {savepoint}; RELEASE {savepoint}")
+
+    @contextmanager
+    def _watching(self, note: Callable[[apsw.PreUpdate], None]) -> Iterator[None]:
+        self._engine.preupdate_hook(note, id=note)
+        try:
+            yield
+        finally:
+            self._engine.preupdate_hook(None, id=note)
+
+    # -- referential actions --------
+
+    @contextmanager
+    def _acting_late(self) -> Iterator[None]:
+        links = self._plan.effects.late_links
+        if links is None or not self._space.has_foreign_keys:
+            yield
+            return
+        queue = ActionQueue(self._engine, links)
+        self._engine.config(_FOREIGN_KEYS, 0)
+        try:
+            with self._watching(queue.note):
+                yield
+                queue.run()
+        finally:
+            self._engine.config(_FOREIGN_KEYS, 1)
+        for key in queue.broken_keys():
+            if self._driver.tx is None or not self._is_deferred(key):
+                raise links.violation(key)
+            self._driver.tx.needs_full_check = True
+
+    def _is_deferred(self, key: ForeignKey) -> bool:
+        deferrals = self._space.deferrals
+        is_set_by_pragma = self._space.defers_all and not deferrals.modes
+        return is_set_by_pragma or not deferrals.is_immediate(key)
+
+    # -- RETURNING --------
+
+    @contextmanager
+    def _collecting(self, inverse: list[RowChange]) -> Iterator[None]:
+        """Add the opposite of each change that RETURNING must not see to a list."""
+
+        def note(update: apsw.PreUpdate) -> None:
+            name = update.table_name
+            if folded(name) in self._plan.effects.stale_in_returning or name.startswith(TERMS_PREFIX):
+                if update.database_name != "main":
+                    what = "a subquery in RETURNING that reads a changed temporary table"
+                    raise unsupported(what, "run it as a statement of its own")
+                inverse.append(RowChange(name, update.rowid_new, update.new, update.rowid, update.old))
+
+        if self._plan.effects.stale_in_returning:
+            with self._watching(note):
+                yield
+        else:
+            yield
+
+    @contextmanager
+    def _taken_back(self, inverse: list[RowChange]) -> Iterator[None]:
+        """Show the rows as they were before the statement. The log of the transaction does not notice."""
+        if not inverse:
+            yield
+            return
+        recorder = self._space.recorder
+        recorded = recorder.changes
+        self._space.run("SAVEPOINT taken_back")
+        try:
+            recorder.changes = None
+            with self._space.without_effects():
+                replay(self._engine, Schema(self._engine), reversed(inverse))
+            recorder.changes = recorded
+            yield
+        finally:
+            self._roll_back_to("taken_back")
+
+    def _returned(self, rows: list[Any]) -> list[Any]:
+        notes = self._notes
+        if self._plan.has_matches:
+            notes.results = [row + notes.matches[notes.written[row[0]]] for row in rows]
+        else:
+            notes.results = rows
+        pieces = self._plan.returning.split(MARK)
+        parameters = [self._values[int(number)] for number in pieces[1::2]]
+        # It repeats the WITH of the statement, which has already locked its rows.
+        query = without_clauses("?".join(pieces[::2]))
+        return self._engine.execute(*inlined(query, parameters)).fetchall()
