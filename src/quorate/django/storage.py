@@ -32,6 +32,15 @@ _Span: TypeAlias = float | str | timedelta
 _KEY_S: Final = 10
 
 
+# Programs catch either the error of a file system, or FileNotFoundError as for any other store of objects.
+class _DirectoryInsteadOfFile(IsADirectoryError, FileNotFoundError):
+    pass
+
+
+class _MissingBelowFile(NotADirectoryError, FileNotFoundError):
+    pass
+
+
 @deconstructible(path="quorate.django.storage.QuorateStorage")
 class QuorateStorage(Storage):
     """Files that all processes of a site share.
@@ -74,49 +83,51 @@ class QuorateStorage(Storage):
 
     def _object_name(self, name: _Name) -> str:
         """Return the object of a file. Earlier releases stored names such as "a//b" as they were given."""
-        given, plain = os.fspath(name), _plain(name)
-        is_old = given != plain and not self._root and _fits(given) and self.bucket.info(given) is not None
-        return given if is_old else self._root + plain
+        given = os.fspath(name)
+        if self._has_old_object(given):
+            return given
+        return self._root + _plain(given)
 
-    def _folder(self, name: _Name) -> str:
-        return self._root + f"{_plain(name)}/".lstrip("/")
+    def _has_old_object(self, given: str) -> bool:
+        is_plain = given == _plain(given.lstrip("/"))
+        return not is_plain and not self._root and _fits(given) and self.bucket.info(given) is not None
+
+    def _prefixes(self, path: _Name) -> list[str]:
+        """Return how the objects in a directory begin: with its shortest path, or as an earlier release stored them."""
+        given = _text(path).strip("/")
+        plain = _plain(given)
+        prefixes = [self._root + f"{plain}/".lstrip("/")]
+        if given not in (plain, ".") and not self._root:
+            prefixes.append(f"{given}/")
+        return [prefix for prefix in prefixes if not prefix or _fits(prefix)]
 
     def _has_folder(self, name: _Name) -> bool:
-        folder = self._folder(name)
-        return folder == self._root or (_fits(folder) and bool(self.bucket.page(folder, limit=1).objects))
+        return any(prefix == self._root or self.bucket.page(prefix, limit=1).objects for prefix in self._prefixes(name))
 
     def _is_file(self, name: _Name) -> bool:
+        if posixpath.isabs(name):
+            return self._has_old_object(os.fspath(name))
         return _fits(found := self._object_name(name)) and self.bucket.info(found) is not None
 
-    def _check_parents(self, name: _Name) -> None:
+    def _missing(self, name: _Name) -> OSError:
+        """Return the error for reading a name that is not a file."""
+        if self._has_folder(name):
+            return _DirectoryInsteadOfFile(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(name))
         if any(map(self._is_file, PurePosixPath(_plain(name)).parents[:-1])):
-            raise _error(errno.ENOTDIR, name)
-
-    def _check_place(self, name: _Name, code: int = errno.EISDIR) -> None:
-        """Raise an error if no file can have a name. Earlier releases allowed that, and their files stay usable."""
-        if not self._is_file(name):
-            self._check_parents(name)
-            if self._has_folder(name):
-                raise _error(code, name)
+            return _MissingBelowFile(errno.ENOTDIR, os.strerror(errno.ENOTDIR), os.fspath(name))
+        return _error(errno.ENOENT, name)
 
     def _open(self, name: _Name, mode: str = "rb") -> StoredFile:
         found = self._object_name(name)
-        if "r" not in mode:
-            self._check_place(name, errno.EEXIST if "x" in mode else errno.EISDIR)
+        if "r" not in mode and not self._is_file(name) and self._has_folder(name):
+            raise _error(errno.EEXIST if "x" in mode else errno.EISDIR, name)
         if "r" not in mode or _fits(found):
             with contextlib.suppress(FileNotFoundError):
                 return StoredFile(self.bucket, found, os.fspath(name), mode)
-        self._check_place(name)
-        raise _error(errno.ENOENT, name)
+        raise self._missing(name)
 
     def _save(self, name: _Name, content: Any) -> str:
-        name = _plain(os.fspath(name).replace("\\", "/"))
-        try:
-            self._check_place(name) if self._allow_overwrite else self._check_parents(name)
-        except NotADirectoryError:
-            if self._is_file(parent := posixpath.dirname(name)):
-                raise _error(errno.EEXIST, parent) from None
-            raise
+        name = self._object_name(os.fspath(name).replace("\\", "/")).removeprefix(self._root)
         upload = self.bucket.upload()
         for piece in content.chunks(objects.CHUNK_BYTES):
             upload.write(piece.encode() if isinstance(piece, str) else piece)
@@ -132,18 +143,29 @@ class QuorateStorage(Storage):
 
     def exists(self, name: _Name) -> bool:
         """Return whether a file or a directory has a name."""
-        return self._is_file(name) or self._has_folder(name)
+        return not name or self._is_file(name) or self._has_folder(name)
 
     def delete(self, name: _Name) -> None:
-        """Delete a file, if it exists."""
-        if name:
-            self._check_place(name, errno.ENOTEMPTY)
+        """Delete a file, if it exists. The files below its name remain."""
+        if posixpath.isabs(name) and not self._is_file(name):
+            return
         if _fits(found := self._object_name(name)) or not found:
             self.bucket.delete(found)
 
     def listdir(self, path: _Name) -> tuple[list[str], list[str]]:
         """Return the directories and the files in a directory."""
-        prefix, cursor, folders, files = self._folder(os.fspath(path).lstrip("/")), None, list[str](), list[str]()
+        folders: dict[str, None] = {}
+        files: dict[str, None] = {}
+        for prefix in self._prefixes(path):
+            more_folders, more_files = self._entries(prefix)
+            folders |= dict.fromkeys(more_folders)
+            files |= dict.fromkeys(more_files)
+        return list(folders), list(files)
+
+    def _entries(self, prefix: str) -> tuple[list[str], list[str]]:
+        folders: list[str] = []
+        files: list[str] = []
+        cursor = None
         while True:
             page = self.bucket.page(prefix, delimiter="/", cursor=cursor)
             folders += [
@@ -151,15 +173,11 @@ class QuorateStorage(Storage):
             ]
             files += [info.name[len(prefix) :] for info in page.objects]
             if (cursor := page.cursor) is None:
-                break
-        if not folders and not files:  # it may have had files, so it is not an error that it is missing
-            self._check_parents(prefix.removeprefix(self._root) + "any")
-        return folders, files
+                return folders, files
 
     def _info(self, name: _Name) -> objects.ObjectInfo:
         if not _fits(found := self._object_name(name)) or (info := self.bucket.info(found)) is None:
-            self._check_place(name)
-            raise _error(errno.ENOENT, name)
+            raise self._missing(name)
         return info
 
     def size(self, name: _Name) -> int:
@@ -175,7 +193,7 @@ class QuorateStorage(Storage):
 
     def url(self, name: _Name | None, *, expires: _Span | None = None) -> str:
         """Return the URL at which the site serves a file. That of a private file works for the time `expires`."""
-        given = os.fspath(name or "").replace("\\", "/").lstrip("/")
+        given = _text(name or "").replace("\\", "/").lstrip("/")
         plain = _plain(given)
         url = f"{self._url_prefix}{filepath_to_uri(plain)}{'/' * given.endswith('/')}"
         if not self._root:
@@ -197,6 +215,13 @@ def _signing_key(url: str, bucket_name: str, _period: float) -> bytes:
         with contextlib.suppress(FileExistsError):
             bucket.put(objects.downloads.SIGNING_KEY, secrets.token_bytes(32), overwrite=False)
     return bucket.get(objects.downloads.SIGNING_KEY)
+
+
+def _text(name: object) -> str:
+    """Return a path as text. Programs also pass ids and lazy strings."""
+    if isinstance(name, os.PathLike):
+        return os.fsdecode(name)
+    return str(name)
 
 
 def _plain(name: _Name) -> str:

@@ -52,7 +52,7 @@ class StorageTests(SimpleTestCase):
             try:
                 return call(*args)
             except Exception as error:
-                return type(error)
+                return next(kind for kind in type(error).__mro__ if not kind.__name__.startswith("_"))
 
         def use(storage, name, mode):
             with storage.open(name, mode) as file:
@@ -64,14 +64,13 @@ class StorageTests(SimpleTestCase):
             for mode in ("r", "rt", "rb", "r+", "r+b", "w", "wb", "w+", "a", "ab", "a+", "x", "xb", "rw", "", "rbt"):
                 name = storage.save(f"./d//{mode}.txt", ContentFile(b"one\r\ntwo"))
                 yield name, outcome(use, storage, Path(name), mode), outcome(use, storage, f"d/new{mode}", mode)
-            for name in ("d/./r.txt", "e/../d/r.txt", Path("d/r.txt"), "../x", "/x", "d/" * 200 + "x", "none"):
+            for name in ("d/./r.txt", "e/../d/r.txt", Path("d/r.txt"), "../x", "d/" * 200 + "x", "none"):
                 yield name, outcome(storage.exists, name), outcome(storage.size, name), outcome(use, storage, name, "r")
-            for name in ("d", "d/", "d/r.txt/x", "d/r.txt/x/y"):
-                yield name, [outcome(use, storage, name, mode) for mode in "rwa"], outcome(storage.delete, name)
+            for name in ("d", "d/", "/x"):
+                yield name, [outcome(use, storage, name, mode) for mode in "rwa"]
             yield outcome(use, storage, "d", "x"), outcome(storage.delete, "d/none")
-            for name in ("d/r.txt", "d/r.txt/x"):
-                yield outcome(storage.listdir, name), outcome(storage.size, f"{name}/y")
-                yield outcome(storage.save, f"{name}/y", ContentFile(b""))
+            for name in ("d/r.txt/x", "d/r.txt/x/y", "/x"):
+                yield outcome(use, storage, name, "r"), outcome(storage.size, name)
             yield storage.delete("./d//r.txt"), sorted(storage.listdir(Path("d"))[1]), storage.url(Path("d/a?b"))
 
         with tempfile.TemporaryDirectory() as directory:
@@ -81,6 +80,22 @@ class StorageTests(SimpleTestCase):
     def test_a_name_that_an_earlier_release_stored_unchanged_is_found(self):
         self.storage.bucket.put("a//b", b"old")
         self.assertEqual(self.storage.open("a//b").read(), b"old")
+
+    def test_a_name_can_be_both_a_file_and_a_directory(self):
+        self.storage.save("cat.jpg", ContentFile(b"large"))
+        self.assertEqual(self.storage.listdir("cat.jpg"), ([], []))
+        self.assertRaises(FileNotFoundError, self.storage.open, "cat.jpg/small.jpg")
+        self.storage.save("cat.jpg/small.jpg", ContentFile(b"small"))
+        self.assertEqual(self.storage.listdir(""), (["cat.jpg"], ["cat.jpg"]))
+        for _ in range(2):
+            self.storage.delete("cat.jpg")
+            self.assertEqual(self.storage.listdir(""), (["cat.jpg"], []))
+
+    def test_no_spelling_reaches_a_private_file(self):
+        storages["bills"].save("1.txt", ContentFile("mine"))
+        for name in (".quorate/private/1.txt", "/.quorate/private/1.txt", ".//.quorate/private"):
+            for call in (self.storage.open, self.storage.exists, self.storage.delete, self.storage.listdir):
+                self.assertRaises(SuspiciousFileOperation, call, name)
 
     def test_the_site_serves_ranges_and_conditions(self):
         url = self.storage.url(self.storage.save("a/é #?%.png", ContentFile(b"0123456789")))
