@@ -1,5 +1,6 @@
 """The connection. Django loads a backend from the module with this name."""
 
+from decimal import Decimal
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
@@ -12,12 +13,11 @@ import quorate.sql
 from quorate.api import connection_options
 from quorate.django.db import deferred_keys
 from quorate.django.db.client import DatabaseClient
-from quorate.django.db.compiler import places_of
 from quorate.django.db.creation import DatabaseCreation
 from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import Location, locate_database
 from quorate.kernel.errors import UsageError
-from quorate.sql import _decimals, dbapi
+from quorate.sql import dbapi
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
@@ -58,9 +58,16 @@ class _Operations(sqlite.DatabaseOperations):
     compiler_module = "quorate.django.db.compiler"
 
     def get_decimalfield_converter(self, expression: Any) -> Any:
-        if isinstance(expression, Col) or (places := places_of(expression)) is None:
-            return super().get_decimalfield_converter(expression)
-        return lambda value, *_: None if value is None else _decimals.rounded(_decimals.decimal_of(value), places)
+        usual = super().get_decimalfield_converter(expression)
+        is_column = isinstance(expression, Col)
+
+        def convert(value: Any, *others: Any) -> Any:
+            # Django would keep only 15 digits of an integer. Text comes from a wide column after `quorate_upgrade`.
+            if isinstance(value, str) or (isinstance(value, int) and not is_column):
+                return Decimal(value)
+            return usual(value, *others)
+
+        return convert
 
 
 class _Introspection(sqlite.DatabaseIntrospection):
@@ -121,7 +128,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _prepare(self, connection: Any) -> None:
         sqlite.register_functions(connection)
-        _decimals.register(connection)
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""

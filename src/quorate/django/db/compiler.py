@@ -1,44 +1,52 @@
-"""Compiles arithmetic on decimals to the functions of `sql._decimals`. Django finds the compilers by their names."""
+"""Compiles exact arithmetic on decimals. Django finds the compilers by their names.
+
+Queries and schemas get the formulas of `sql._decimal_formulas`. The values of INSERT and UPDATE get the functions
+of `sql._decimals`, because a formula repeats its parameters, and `bulk_update` already has as many as SQLite takes.
+"""
 
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
-from django.core.exceptions import FieldError
+from django.core.exceptions import EmptyResultSet
 from django.db import models
-from django.db.models import expressions, functions
+from django.db.models import expressions, lookups
 from django.db.models.sql import compiler
 
-_OPERATIONS: Final = {"+": "+", "-": "-", "*": "*", "/": "/", "%%": "mod"}
-_CALLS: Final = {functions.Round: "round", functions.Mod: "mod"}
-_KEEP_PLACES: Final = (models.Sum, models.Min, models.Max, models.Window, models.ExpressionWrapper, expressions.Ref)
+from quorate.django.db import expressions as trees
+from quorate.sql import _decimal_formulas as formulas
+from quorate.sql import _decimals
+from quorate.sql._decimal_formulas import Amount, Fragment
+
+_FROM_BELOW: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.GreaterThan, lookups.GreaterThanOrEqual)
+_FROM_ABOVE: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.LessThan, lookups.LessThanOrEqual)
+# Arithmetic in floats has left values such as 0.0999999999999943 in tables. Digits this far behind the declared places
+# are that noise.
+_NOISE_PLACES: Final = 7
 
 
-def _has_type(node: Any, *kinds: Any) -> bool:
-    try:
-        return isinstance(node.output_field, kinds)
-    except (AttributeError, FieldError):
-        return False
+class _Compiled(models.Expression):
+    """Puts compiled SQL back into a tree."""
+
+    def __init__(self, fragment: Fragment) -> None:
+        super().__init__(output_field=models.FloatField())
+        self.fragment = fragment
+
+    def as_sql(self, *_: object) -> Any:
+        return self.fragment.text, list(self.fragment.params)
 
 
-def _are_decimals(*nodes: Any) -> bool:
-    return any(_has_type(one, models.DecimalField) for one in nodes) and all(
-        _has_type(one, models.DecimalField, models.IntegerField) for one in nodes
-    )
+def _fragment(compiled: tuple[str, Any]) -> Fragment:
+    return Fragment(compiled[0], tuple(compiled[1]))
 
 
-def places_of(node: Any) -> int | None:
-    """Return how many decimal places the exact value of an expression has, if that is known."""
-    if isinstance(node, _KEEP_PLACES):
-        return places_of(node.get_source_expressions()[0])
-    if isinstance(node, expressions.Col):
-        return 0 if isinstance(node.target, models.IntegerField) else getattr(node.target, "decimal_places", None)
-    if isinstance(node, models.Value) and isinstance(node.value, int | Decimal):
-        return len(f"{Decimal(node.value):f}".partition(".")[2])
-    if isinstance(node, functions.Coalesce) or getattr(node, "connector", "") in {"+", "-", "*"}:
-        places: list[Any] = [places_of(one) for one in node.get_source_expressions()]
-        if None not in places:
-            return int(sum(places) if getattr(node, "connector", "") == "*" else max(places))
-    return None
+def _padded(places: int, value: Decimal | None, *_: object, is_declared: bool) -> Decimal | None:
+    """Show a result with the places of its expression, unless it has more."""
+    if not isinstance(value, Decimal):
+        return value
+    padded = _decimals.rounded(value, places)
+    meant = _decimals.rounded(value, places + _NOISE_PLACES) if is_declared else value
+    return padded if padded == meant else value
 
 
 class SQLCompiler(compiler.SQLCompiler):
@@ -46,26 +54,111 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         """Return the text and the parameters of an expression."""
-        kind = type(node)
-        if kind in {models.Sum, models.Avg} and _are_decimals(node, node.source_expressions[0]):
-            node = node.copy()
-            node.function = f"quorate_decimal_{kind.name.lower()}"
-        elif kind is models.Window and type(node.source_expression) in {models.Sum, models.Avg} and _are_decimals(node):
-            node = node.copy()
-            node.source_expression = inner = node.source_expression.copy()
-            inner.function = f"quorate_decimal_{inner.name.lower()}"
-        operation = _OPERATIONS.get(node.connector) if kind is expressions.CombinedExpression else _CALLS.get(kind)
-        if not operation or not _are_decimals(*node.get_source_expressions()):
-            return super().compile(node)
-        (left, before), (right, after) = map(self.compile, node.get_source_expressions())
-        if self.query.alias_cols:
-            return f"CAST(quorate_decimal('{operation}', {left}, {right}) AS NUMERIC)", [*before, *after]
-        # This is a check, an index or a generated column. Clients without these functions must be able to use it.
-        if operation == "/":
-            return f"(CAST({left} * 1.0 / {right} AS NUMERIC))", [*before, *after]
-        if places := places_of(node):
-            return f"(CAST(ROUND({left} {operation} {right}, {places}) AS NUMERIC))", [*before, *after]
+        if trees.operation_of(node) or trees.sum_in(node):
+            value = self._amount(node).value
+            return f"(CAST({value.text} AS NUMERIC))", list(value.params)
+        if isinstance(node, lookups.Lookup) and (near := self._near(node)):
+            both = formulas.fill("({0} AND {1})", near, _fragment(super().compile(node)))
+            return both.text, list(both.params)
         return super().compile(node)
+
+    def get_converters(self, selected: Any) -> Any:
+        """Return the functions that convert each column of the result."""
+        converters = super().get_converters(selected)
+        for steps, node in converters.values():
+            if isinstance(node, expressions.Col) or not trees.are_decimals(node):
+                continue
+            if (places := trees.places_of(node)) is not None:
+                # The expressions of a union describe only its first query.
+                is_union = getattr(self.query, "inner_query", self.query).combinator
+                steps.insert(1, partial(_padded, places, is_declared=places > 0 and not is_union))
+        return converters
+
+    def _amount(self, node: Any) -> Amount:
+        if type(node) is models.ExpressionWrapper:
+            return self._amount(node.expression)
+        if operation := trees.operation_of(node):
+            left, right = self._operands(node)
+            if self.query.alias_cols and formulas.are_too_large(left, right):
+                return formulas.call(operation, left, right)
+            if operation == "/":
+                return formulas.divide(left, right, has_end=trees.divides_evenly(node.rhs))
+            return formulas.calculate(operation, left, right)
+        if aggregate := trees.sum_in(node):
+            return self._sum(node, aggregate)
+        value = formulas.fill("({0})", _fragment(self.compile(node)))
+        return Amount(value, value, trees.may_be_endless(node))
+
+    def _operands(self, node: Any) -> list[Amount]:
+        compile_one = self._argument if isinstance(node, models.Func) else self._amount
+        return [compile_one(one) for one in node.get_source_expressions()]
+
+    def _argument(self, node: Any) -> Amount:
+        """Compile the argument of a function. As in `Func`, a subquery that cannot have rows is NULL."""
+        try:
+            return self._amount(node)
+        except EmptyResultSet:
+            value = getattr(node, "empty_result_set_value", NotImplemented)
+            if value is NotImplemented:
+                raise
+            return self._amount(models.Value(value))
+
+    def _sum(self, node: Any, aggregate: Any) -> Amount:
+        def call(function: str, argument: Fragment) -> Fragment:
+            changed = aggregate.copy()
+            changed.function = function
+            changed.source_expressions = [_Compiled(argument)]
+            called = _fragment(changed.as_sql(self, self.connection))
+            if node is aggregate:
+                return called
+            window = node.copy()
+            window.source_expression = _Compiled(called)
+            return _fragment(window.as_sql(self, self.connection))
+
+        source = aggregate.source_expressions[0]
+        amount = self._argument(source)
+        in_python = call(f"quorate_decimal_{aggregate.name.lower()}", amount.value)
+        if formulas.are_too_large(whole := Amount(in_python, in_python, may_be_endless=True)):
+            return whole
+        summands = formulas.Summands(
+            amount,
+            call,
+            trees.places_of(source),
+            is_distinct=aggregate.distinct,
+            is_short=trees.is_short_column(source),
+        )
+        return formulas.total(summands) if type(aggregate) is models.Sum else formulas.average(summands)
+
+    def _near(self, lookup: Any) -> Fragment | None:
+        """Return a condition that lets a comparison use an index of b6904740 or of Django's own backend."""
+        node = lookup.lhs
+        while type(node) is models.ExpressionWrapper:
+            node = node.expression
+        if not trees.operation_of(node) or not self.query.alias_cols:
+            return None
+        addition_count = trees.additions_in(node)
+        bounds = lookup.rhs if isinstance(lookup.rhs, list | tuple) else [lookup.rhs]
+        are_numbers = all(isinstance(one, Decimal) and one.is_finite() for one in bounds)
+        if addition_count is None or not bounds or not are_numbers or type(lookup) not in _FROM_BELOW + _FROM_ABOVE:
+            return None
+        return formulas.near(
+            _fragment(compiler.SQLCompiler(self.query, self.connection, self.using).compile(lookup.lhs)),
+            lowest=Fragment("%s", (min(bounds),)) if type(lookup) in _FROM_BELOW else None,
+            highest=Fragment("%s", (max(bounds),)) if type(lookup) in _FROM_ABOVE else None,
+            addition_count=addition_count,
+        )
+
+
+class _StoredValueCompiler(SQLCompiler):
+    def _amount(self, node: Any) -> Amount:
+        if operation := trees.operation_of(node):
+            return formulas.call(operation, *self._operands(node))
+        return super()._amount(node)
+
+
+class _StoredValue(models.Func):
+    def as_sqlite(self, outer: Any, connection: Any, **options: Any) -> Any:
+        return self.as_sql(_StoredValueCompiler(outer.query, connection, outer.using), connection, **options)
 
 
 def _fitted(field: Any, value: Any) -> Any:
@@ -74,7 +167,7 @@ def _fitted(field: Any, value: Any) -> Any:
     if not is_computed or not isinstance(field, models.DecimalField) or field.decimal_places is None:
         return value
     template = f"quorate_decimal('round', %(expressions)s, {field.decimal_places})"
-    return models.Func(value, template=template, output_field=field)
+    return _StoredValue(value, template=template, output_field=field)
 
 
 class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):

@@ -8,7 +8,6 @@ from sqlalchemy import URL, exc
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
-from quorate.sql import _decimals
 from quorate.sql.alchemy.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_compilers import OldCompiler, OldSchemaCompiler
@@ -43,7 +42,6 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
     def _execute(self, database: Any, statement: str, context: Any, send: Callable[[str], object]) -> None:
         prepare_for(database, statement, self._levels.get(database, LEVELS[0]))
         if (rebuilds := self._rebuilds.get(database)) is None:
-            _decimals.register(database)
             rebuilds = self._rebuilds[database] = Rebuilds()
         rebuilds.execute(database, statement, context, send)
 

@@ -1,17 +1,47 @@
 """The SQL of the dialect `sqlite+quorate`, where it differs from that of SQLite: FOR UPDATE, and decimal arithmetic."""
 
 from decimal import Decimal
-from functools import reduce
+from enum import Enum, auto
 from typing import Any, Final
 
-from sqlalchemy import BindParameter, ColumnElement, Float, Integer, Numeric, func, literal_column
+from sqlalchemy import (
+    BindParameter,
+    Case,
+    Cast,
+    ColumnClause,
+    ColumnElement,
+    Float,
+    Function,
+    FunctionFilter,
+    Grouping,
+    Integer,
+    Label,
+    Numeric,
+    Over,
+    Select,
+    TypeCoerce,
+    UnaryExpression,
+    func,
+    literal_column,
+)
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler
 from sqlalchemy.sql import operators
+from sqlalchemy.sql.elements import _label_reference
 
+from quorate.sql import _decimal_formulas as formulas
+from quorate.sql._decimal_formulas import Amount, Fragment
 from quorate.sql.alchemy.transactions import FOR_UPDATE
 
 _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", operators.mul: "*", operators.truediv: "/",
                                     operators.floordiv: "/", operators.mod: "mod"}  # fmt: skip
+_FROM_BELOW: Final = (operators.eq, operators.between_op, operators.gt, operators.ge)
+_FROM_ABOVE: Final = (operators.eq, operators.between_op, operators.lt, operators.le)
+
+
+class _Arithmetic(Enum):
+    FUNCTIONS = auto()  # those of `_decimals`, in a statement that is compiled to be executed
+    FORMULAS = auto()  # in the text of a query, which the application may put into a view for other clients
+    PLAIN = auto()  # in definitions, and with `literal_binds`
 
 
 def _type_of(node: Any) -> Any:
@@ -26,13 +56,58 @@ def _are_decimals(*nodes: Any) -> bool:
     return bool(kinds) and all(isinstance(kind, Numeric) and not isinstance(kind, Float) for kind in kinds)
 
 
+def _bare(node: Any) -> Any:
+    while isinstance(node, Grouping | Label):
+        node = node.element
+    return node
+
+
+def _operation_of(node: Any) -> str | None:
+    sign = _SIGNS.get(getattr(node, "operator", None))
+    return sign if sign and _are_decimals(*node._flattened_operator_clauses) else None
+
+
+def _is_call(node: Any, *names: str) -> bool:
+    return isinstance(node, Function) and node.name.lower() in names and _are_decimals(*list(node.clauses)[:1])
+
+
+def _additions_in(node: Any) -> int | None:
+    """Return the number of additions in a sum of products of columns, or None for any other expression."""
+    node = _bare(node)
+    if isinstance(node, ColumnClause):
+        return 0
+    if getattr(node, "operator", None) not in (operators.add, operators.sub, operators.mul, operators.truediv):
+        return None
+    counts: list[Any] = [_additions_in(one) for one in node._flattened_operator_clauses]
+    if None in counts:
+        return None
+    if node.operator in (operators.add, operators.sub):
+        return int(sum(counts)) + len(counts) - 1
+    return None if any(counts) else 0
+
+
+def _alternatives(node: Any) -> list[Any]:
+    """Return the expressions from which another one takes its digits. Its type tells only about the first of them."""
+    if isinstance(node, Case):
+        results = [result for _, result in node.whens]
+        return results if node.else_ is None else [*results, node.else_]
+    if isinstance(node, Function) and node.name.lower() in ("coalesce", "min", "max"):
+        return list(node.clauses)
+    if isinstance(node, Cast | TypeCoerce):
+        return [node.clause]
+    return [node.element] if isinstance(node, UnaryExpression) else []
+
+
 def _places_of(node: Any) -> int | None:
     """Return how many decimal places the exact value of an expression has, if that is known."""
+    node = _bare(node)
     if isinstance(node, BindParameter):
         return len(f"{Decimal(str(node.value or 0)):f}".partition(".")[2])
     if sign := _SIGNS.get(getattr(node, "operator", None)):
         places: list[Any] = list(map(_places_of, node._flattened_operator_clauses))
         return None if None in places or sign == "/" else sum(places) if sign == "*" else max(places)
+    if places := list(map(_places_of, _alternatives(node))):
+        return None if None in places else max(places)
     return 0 if isinstance(node.type, Integer) else getattr(node.type, "scale", None)
 
 
@@ -43,7 +118,8 @@ def _fitted(table: Any, values: Any) -> Any:
         column = table.c.get(key) if isinstance(key, str) else key
         is_computed = isinstance(value, ColumnElement) and not isinstance(value, BindParameter)
         if is_computed and column is not None and _are_decimals(column) and column.type.scale is not None:
-            fitted[key] = func.quorate_decimal(literal_column("'round'"), value, literal_column(str(column.type.scale)))
+            places = max(column.type.scale, column.type.decimal_return_scale or 0)
+            fitted[key] = func.quorate_decimal(literal_column("'round'"), value, literal_column(str(places)))
     return values and type(values)(fitted.items())
 
 
@@ -55,9 +131,10 @@ def _with_fitted_values(clause: Any, table: Any) -> Any:
 
 
 class OldCompiler(SQLiteCompiler):
-    """Calls the functions of `quorate.sql._decimals`, except in what a schema may store: other clients lack them."""
+    """Computes exactly with decimals. Text that a schema may store calls only SQLite's own functions."""
 
     is_in_table = False
+    column_places = 0  # of the generated column that is being defined
 
     def for_update_clause(self, select: Any, **options: Any) -> str:
         """Return a comment, which makes the transaction the writer before the query runs."""
@@ -66,32 +143,130 @@ class OldCompiler(SQLiteCompiler):
     def _may_call(self, options: dict[str, Any]) -> bool:
         return self.statement is not None and not options.get("literal_binds") and options.get("include_table", True)
 
+    def _arithmetic(self, options: dict[str, Any]) -> _Arithmetic:
+        if not self._may_call(options) or options.get("in_floats"):
+            return _Arithmetic.PLAIN
+        return _Arithmetic.FORMULAS if self.column_keys is None else _Arithmetic.FUNCTIONS
+
+    def _amount(self, node: Any, options: dict[str, Any]) -> Amount:
+        inner = _bare(node)
+        if _is_call(inner, "round"):
+            operation: str | None = "round"
+            operands = [one.self_group() for one in (*inner.clauses, literal_column("0"))][:2]
+        elif operation := _operation_of(inner):
+            operands = inner._flattened_operator_clauses
+        if operation is None:
+            text = Fragment(self.process(node, **options))
+            return Amount(text, text, may_be_endless=not isinstance(inner, ColumnClause | BindParameter))
+        result, *others = (self._amount(one, options) for one in operands)
+        for other in others:
+            if self._arithmetic(options) is _Arithmetic.FUNCTIONS or formulas.are_too_large(result, other):
+                result = formulas.call(operation, result, other)
+            else:
+                result = formulas.calculate(operation, result, other)
+        if getattr(inner, "operator", None) is operators.floordiv:
+            whole = formulas.fill("floor({0})", result.value)
+            return Amount(whole, whole)
+        return result
+
     def _calculation(self, node: Any, usual: Any, options: dict[str, Any]) -> Any:
-        if (sign := _SIGNS.get(node.operator)) is None or not _are_decimals(*node._flattened_operator_clauses):
+        if not _operation_of(node):
             return usual(node, **options)
-        if not self._may_call(options):
-            places = self.is_in_table and _places_of(node)
-            return f"round({usual(node, **options)}, {places})" if places else usual(node, **options)
-        operands = [self.process(one, **options) for one in node._flattened_operator_clauses]
-        text = reduce(f"quorate_decimal('{sign}', {{}}, {{}})".format, operands)
-        return f"floor({text})" if node.operator is operators.floordiv else text
+        if self._arithmetic(options) is not _Arithmetic.PLAIN:
+            return self._amount(node, options).value.text
+        if self.is_in_table and (places := _places_of(node)):
+            return f"round({usual(node, **options)}, {max(places, self.column_places)})"
+        return usual(node, **options)
+
+    def _near(self, comparison: Any, options: dict[str, Any]) -> str | None:
+        """Return a condition that lets a comparison use an index, whose expression is computed in floats."""
+        operator = comparison.operator
+        if operator not in _FROM_BELOW + _FROM_ABOVE or not _operation_of(_bare(comparison.left)):
+            return None
+        bounds = comparison.right.clauses if operator is operators.between_op else [comparison.right]
+        addition_count = _additions_in(comparison.left)
+        if addition_count is None or self._arithmetic(options) is _Arithmetic.PLAIN:
+            return None
+        if not all(
+            isinstance(one, BindParameter) and isinstance(one.type, Numeric | Float | Integer) for one in bounds
+        ):
+            return None
+        texts = [Fragment(self.process(one, **options)) for one in bounds]
+        return formulas.near(
+            Fragment(self.process(comparison.left, **options | {"in_floats": True})),
+            lowest=texts[0] if operator in _FROM_BELOW else None,
+            highest=texts[-1] if operator in _FROM_ABOVE else None,
+            addition_count=addition_count,
+        ).text
 
     def visit_binary(self, binary: Any, **options: Any) -> Any:  # type: ignore[override]
         """Return an operation."""
-        return self._calculation(binary, super().visit_binary, options)
+        text = self._calculation(binary, super().visit_binary, options)
+        near = self._near(binary, options)
+        return f"({text} AND {near})" if near else text
 
     def visit_expression_clauselist(self, clauselist: Any, **options: Any) -> Any:
         """Return an operation with any number of operands."""
         return self._calculation(clauselist, super().visit_expression_clauselist, options)
 
-    def visit_function(self, func: Any, *others: Any, **options: Any) -> str:
+    def order_by_clause(self, select: Any, **options: Any) -> Any:
+        """Return ORDER BY. Floats can order the last key, so that an index serves it: they differ only about ties."""
+        *others, last = select._order_by_clauses
+        key = last
+        while isinstance(key, UnaryExpression | _label_reference | Grouping | Label):
+            key = key.element
+        if not isinstance(select, Select) or not _operation_of(key) or _additions_in(key) is None:
+            return super().order_by_clause(select, **options)  # type: ignore[no-untyped-call]
+        if isinstance(last, _label_reference):
+            last = last.element
+        texts = [self.process(one, **options) for one in others]
+        texts.append(self.process(last, **options | {"in_floats": True}))
+        return f" ORDER BY {', '.join(texts)}"
+
+    def _sum_formula(self, node: Any, options: dict[str, Any]) -> str | None:
+        """Return the formula of a sum or an average with its FILTER and OVER, if it needs one."""
+        filtered = _bare(node.element) if isinstance(node, Over) else node
+        function = filtered.func if isinstance(filtered, FunctionFilter) else filtered
+        if not _is_call(function, "sum", "avg") or self._arithmetic(options) is not _Arithmetic.FORMULAS:
+            return None
+        source = _bare(function.clauses.clauses[0])
+        is_distinct = getattr(source, "operator", None) is operators.distinct_op
+        prefix = ""
+        if is_distinct:
+            source = source.element
+            prefix = "DISTINCT "
+
+        def call(name: str, argument: Fragment) -> Fragment:
+            text = f"{name}({prefix}{argument.text})"
+            if filtered is not function:
+                text += f" FILTER (WHERE {self.process(filtered.criterion, **options)})"
+            if node is not filtered:
+                window = node._clone()
+                window.element = literal_column(text)
+                text = self.process(window, **options)
+            return Fragment(text)
+
+        summands = formulas.Summands(self._amount(source.self_group(), options), call, _places_of(source), is_distinct)
+        formula = formulas.total if function.name.lower() == "sum" else formulas.average
+        return formula(summands).value.text
+
+    def visit_over(self, over: Any, **options: Any) -> Any:
+        """Return a call with a window."""
+        return self._sum_formula(over, options) or super().visit_over(over, **options)  # type: ignore[no-untyped-call]
+
+    def visit_funcfilter(self, funcfilter: Any, **options: Any) -> Any:
+        """Return a call with FILTER."""
+        formula = self._sum_formula(funcfilter, options)
+        return formula or super().visit_funcfilter(funcfilter, **options)  # type: ignore[no-untyped-call]
+
+    def visit_function(self, func: Any, add_to_result_map: Any = None, **options: Any) -> str:
         """Return a call."""
-        text, name, arguments = super().visit_function(func, *others, **options), func.name.lower(), list(func.clauses)
-        if name not in ("sum", "avg", "round") or not self._may_call(options) or not _are_decimals(*arguments[:1]):
+        text = super().visit_function(func, add_to_result_map, **options)
+        if not _is_call(func, "sum", "avg", "round") or self._arithmetic(options) is _Arithmetic.PLAIN:
             return text
-        if name == "round":
-            return f"quorate_decimal('round', {text.partition('(')[2][:-1]}{', 0' * (len(arguments) == 1)})"
-        return f"quorate_decimal_{text}"
+        if func.name.lower() == "round":
+            return self._amount(func, options).value.text
+        return self._sum_formula(func, options) or f"quorate_decimal_{text}"
 
     def visit_update(self, update_stmt: Any, *others: Any, **options: Any) -> Any:
         """Return UPDATE."""
@@ -115,5 +290,9 @@ class OldSchemaCompiler(SQLiteDDLCompiler):
 
     def get_column_specification(self, column: Any, **options: Any) -> Any:
         """Return the definition of a column. The constraints of its table come later."""
-        self.sql_compiler.is_in_table = True  # type: ignore[attr-defined]
-        return super().get_column_specification(column, **options)  # type: ignore[no-untyped-call]
+        compiler: Any = self.sql_compiler
+        compiler.is_in_table = True
+        compiler.column_places = getattr(column.type, "scale", None) or 0
+        text = super().get_column_specification(column, **options)  # type: ignore[no-untyped-call]
+        compiler.column_places = 0
+        return text
