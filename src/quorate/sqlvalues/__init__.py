@@ -5,8 +5,8 @@ on the version of Python, of Unicode or of a library.
 """
 
 from quorate.sqlvalues.casts import converter
-from quorate.sqlvalues.enums import enum_collation, labels_of, supply_collation
+from quorate.sqlvalues.enums import are_labels, enum_collation, labels_of, supply_collation
 from quorate.sqlvalues.forms import FORMS, Converter, form_of, same
 from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, configuration_named
-from quorate.sqlvalues.signatures import SIGNATURES, Signature
+from quorate.sqlvalues.signatures import SIGNATURES, UNSTORABLE, Signature
 from quorate.sqlvalues.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, UNKNOWN, SqlType, sql_error

@@ -36,6 +36,7 @@ _MODULES: Final = (
     "percentiles",
     "json_builders",
     "json_paths",
+    "namesakes",
     "search_headlines",
     "terms",
     "arrays",

@@ -136,9 +136,19 @@ def _read_fields(text: str, picture: str) -> dict[str, str]:
     raise sql_error("22007", f'"{text:.200}" does not have the format "{picture:.200}"')
 
 
+def _require_agreement(fields: dict[str, str]) -> None:
+    """Raise an error if a text gives one part of a time twice, with different values."""
+    for keys in (("YYYY", "YY"), ("MM", "MON", "MONTH"), ("HH24", "HH12", "HH"), ("AM", "PM")):
+        texts = [fields[key].lower() for key in keys if key in fields]
+        if len({str(MONTH_NUMBERS.get(text, text)).lstrip("0") for text in texts}) > 1:
+            raise sql_error("22007", f"conflicting values for the field {keys[0]}: {' and '.join(texts)}")
+
+
 @function("to_timestamp(text, text) -> timestamptz")
 def _timestamp_of_picture(text: str, picture: str) -> str:
-    get = _read_fields(text, picture).get
+    fields = _read_fields(text, picture)
+    _require_agreement(fields)
+    get = fields.get
     year = 1970 + (int(get("YY", "")) + 30) % 100 if get("YY") else int(get("YYYY", "0"))
     name = get("MON") or get("MONTH")
     month = MONTH_NUMBERS.get(name.lower(), 0) if name else get("MM", "1")

@@ -36,6 +36,7 @@ class RegexSearch:
         self._everywhere: Final = (2 << len(text)) - 1
         self._masks: dict[int, int] = {}
         self._steps_left = 1_000_000 + 100 * len(text)
+        self._has_met_unset_group = False
 
     def exists(self) -> bool:
         """Return whether there is a match."""
@@ -51,6 +52,9 @@ class RegexSearch:
             offset = start + 1
             for end in _places(self._reach(root, 1 << start), root.preference):
                 if spans := next(self._divide(root, start, end, {0: (start, end)}), None):
+                    # After a reference to an unset group has failed, PostgreSQL sometimes stops before the last place.
+                    if self._has_met_unset_group and 0 < start == len(self._text):
+                        raise sql_error("0A000", "an empty match beside a reference to an unset group is not supported")
                     yield spans
                     offset = max(offset, end)
                     break
@@ -113,7 +117,9 @@ class RegexSearch:
         elif piece.kind == "group":
             yield from self._divide(piece.parts[0], start, end, spans | {piece.detail: (start, end)})
         elif piece.kind == "reference":
-            if piece.detail in spans and self._folded(*spans[piece.detail]) == self._folded(start, end):
+            if piece.detail not in spans:
+                self._has_met_unset_group = True
+            elif self._folded(*spans[piece.detail]) == self._folded(start, end):
                 yield spans
         elif piece.kind == "choice":
             for part in piece.parts:

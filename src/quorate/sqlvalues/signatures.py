@@ -36,6 +36,8 @@ class Implementation(NamedTuple):
 
 SIGNATURES: Final[dict[str, list[Signature]]] = {}
 IMPLEMENTATIONS: Final[dict[str, Implementation]] = {}
+UNSTORABLE: Final[set[str]] = set()
+"""The implementations that are not a part of SQL format 2. Other clients and nodes may lack them."""
 
 
 def declare(heading: str, template: str, role: Role = "scalar") -> None:
@@ -48,7 +50,7 @@ def declare(heading: str, template: str, role: Role = "scalar") -> None:
 
 
 def function(
-    *headings: str, role: Role = "scalar", is_strict: bool = True, with_types: bool = False
+    *headings: str, role: Role = "scalar", is_strict: bool = True, with_types: bool = False, is_storable: bool = True
 ) -> Callable[[F], F]:
     """Register a function as `pg_` and its name, which schemas store. `with_types` passes `{types}` first."""
 
@@ -56,6 +58,8 @@ def function(
         name = "pg_" + given.__name__.strip("_").lower()
         assert name not in IMPLEMENTATIONS, f"{name} is defined twice"
         IMPLEMENTATIONS[name] = Implementation(given, role, is_strict)
+        if not is_storable:
+            UNSTORABLE.add(name)
         for heading in headings:
             declare(heading, f"{name}({'{types}, ' * with_types}{{all}}){'{over}' * (role == 'aggregate')}", role)
         return given

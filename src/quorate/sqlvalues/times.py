@@ -225,6 +225,8 @@ def _make_time(hour: int, minute: int, seconds: float) -> str:
     "make_timestamptz(int4, int4, int4, int4, int4, float8, text) -> timestamptz",
 )
 def _make_timestamp(year: int, month: int, day: int, hour: int, minute: int, seconds: float, zone: str = "") -> str:
+    if zone and not zone[0].isalpha() and not _OFFSET.fullmatch(zone):  # as a name, it would count to the west
+        raise sql_error("22023", f'a numeric time zone must be between -15:59 and +15:59, with its sign, got "{zone}"')
     local = _timestamp_add(_make_date(year, month, day), _make_time(hour, minute, seconds))
     return str(to_utc(read_moment(local), _zone_of_input(zone)))
 

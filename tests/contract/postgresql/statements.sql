@@ -1,5 +1,7 @@
 -- One statement in each line. Each must have PostgreSQL's rows, types and names, or its error. All are rolled back.
 SELECT * FROM item ORDER BY id
+SELECT json_object(tags, tags) FROM item
+SELECT json_object('{a}', '{1}')
 SELECT price / 4, price * 1.19, price + wide, -price, price % 3, stock / 2, stock / 2.0, weight * 2 FROM item ORDER BY id
 SELECT sum(price), avg(price), min(price), max(price), sum(wide), max(wide), min(name), max(name), avg(stock), sum(stock), sum(id) FROM item
 SELECT min(span), max(span), sum(span), avg(span), min(made), max(due), count(*), count(price), count(DISTINCT wide) FROM item

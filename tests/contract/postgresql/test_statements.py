@@ -180,9 +180,7 @@ def test_the_temporary_schema_needs_no_alias(sql, table):
     ("text", "sqlstate"),
     [
         ("SELECT made + INTERVAL '1.5' HOUR FROM item", "0A000"),
-        ("SELECT json_object(tags, tags) FROM item", "0A000"),
         ("SELECT \"like\"('abc', 'a%')", "0A000"),
-        ("SELECT json_object('{a}', '{1}')", "0A000"),
         ("SET search_path = other", "0A000"),
         ("SELECT json_build_array(item.*) FROM item", "0A000"),
         (

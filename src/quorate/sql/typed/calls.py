@@ -7,7 +7,7 @@ from typing import Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
-from quorate.sql.typed.overloads import choose
+from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.scopes import Scope, computed_once
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sqlcore import folded, quoted
@@ -19,6 +19,7 @@ from quorate.sqlvalues import (
     INT8,
     SIGNATURES,
     TEXT,
+    UNKNOWN,
     Signature,
     SqlType,
     enum_collation,
@@ -38,7 +39,7 @@ _RANKINGS: Final = {
 _OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
 _CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "time", "timestamptz", "uuid", "jsonb")
 # SQLite and PostgreSQL mean different things by these names.
-_OF_BOTH: Final = {"like": "the operator LIKE", "json_object": "json_build_object or json_object_agg"}
+_OF_BOTH: Final = {"like": "the operator LIKE"}
 _SQLITE_OPERATORS: Final = ("+", "-", "*", "/", "%", "||", "&", "|", "<<", ">>", "->", "->>")
 _SQLITE_FUNCTIONS: Final = ("abs", "avg", "length", "round", "sum", "json_each")
 _SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_array", "json_group_object")
@@ -47,8 +48,16 @@ _SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_
 def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
     """Return whether a call has a meaning only in SQLite, because the library lacks it or its types are open."""
     names = {one.type.name for one in arguments}
+    if name == "jsonb_object" and not any(one.type.is_array for one in arguments):  # SQLite's takes keys and values
+        return len(arguments) > 2 or names != {UNKNOWN.name}
     is_open = DYNAMIC.name in names and NATIVE.issuperset(names)
     return name not in SIGNATURES or (is_open and name in (*_SQLITE_OPERATORS, *_SQLITE_FUNCTIONS))
+
+
+def _is_cast(name: str, argument: Value) -> bool:
+    if name == "json":  # SQLite's also takes numbers, and its own binary JSON
+        return argument.type.name in (UNKNOWN.name, TEXT.name, "json", "jsonb")
+    return name in _CASTS and name not in SIGNATURES
 
 
 def _missing(name: str, arguments: Sequence[Value]) -> sqlite3.Error:
@@ -65,6 +74,9 @@ def resolved(name: str, arguments: Sequence[Value]) -> tuple[Signature, list[Val
     """Return the form for a call, the arguments with the types that it takes, and its result."""
     if (choice := choose(name, tuple([one.type.name for one in arguments]))) is None:
         raise _missing(name, arguments)
+    if is_ambiguous(name, arguments):
+        types = ", ".join(one.type.name for one in arguments)
+        raise sql_error("42725", f"{name} is not unique for ({types}); add a CAST")
     if ZONE.get() and any(texts := [printed(name, choice.result, one.sql, one.type) for one in arguments]):
         return resolved(name, [Value(*text) if text else one for one, text in zip(arguments, texts, strict=True)])
     pairs = zip(arguments, choice.arguments, strict=True)
@@ -152,7 +164,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
             value = coerced(value, arguments[0].type, "explicit")
     elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
-    elif name in _CASTS and name not in SIGNATURES and len(arguments) == 1:
+    elif len(arguments) == 1 and _is_cast(name, arguments[0]):
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
@@ -180,6 +192,8 @@ def _argument(term: nodes.Term, call: nodes.FunctionCall, scope: Scope) -> Value
 
 def _for_sqlite(value: Value) -> str:
     """Give a function of SQLite or of the application a decimal as a number, as on other connections."""
+    if value.name == value.type.name == "json":  # SQLite's functions embed the result of json() as a document
+        return f'"json"({value.sql})'
     return f"CAST({value.sql} AS REAL)" if value.type.name == "numeric" else value.sql
 
 

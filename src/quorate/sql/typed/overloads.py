@@ -1,12 +1,14 @@
 """Chooses the form of a function or operator for the types of its arguments, by the rules of PostgreSQL."""
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.sql.typed.operands import common_name, is_convertible
+from quorate.sql.typed.operands import Value, common_name, is_convertible
 from quorate.sqlvalues import DYNAMIC, SIGNATURES, TEXT, UNKNOWN, Signature
 
 _OPEN: Final = (UNKNOWN.name, DYNAMIC.name)
+_ARITHMETIC: Final = ("+", "-", "*", "/", "sum", "avg")
 _PREFERRED: Final = ("float8", "text", "timestamptz", "interval")
 _BY_WIDTH: Final = {name: rank for rank, name in enumerate(("int2", "int4", "int8", "numeric", "float4", "float8"))}
 
@@ -29,6 +31,23 @@ def choose(name: str, given: tuple[str, ...]) -> Choice | None:
     if not choices and "int8" in given:  # every integer column of SQLite and of the old backends has that type
         return choose(name, tuple("int4" if one == "int8" else one for one in given))
     return max(choices, key=lambda one: _merit(one, given), default=None)
+
+
+def is_ambiguous(name: str, arguments: Sequence[Value]) -> bool:
+    """Return whether `choose` would take a number in quotes for seconds, as in `'7' + '4'` or `due + '30'`.
+
+    PostgreSQL refuses these calls. It also refuses `due + '1 day'` and `NULL + NULL`, which can only mean one thing.
+    """
+    if name not in _ARITHMETIC:
+        return False
+    types = {one.type.name for one in arguments}
+    if types != {UNKNOWN.name} and (name, types) != ("+", {UNKNOWN.name, "date"}):
+        return False
+    return all(_may_be_number(one) for one in arguments if one.type == UNKNOWN)
+
+
+def _may_be_number(value: Value) -> bool:
+    return not value.is_nullable and not any(one.isalpha() or one == ":" for one in value.sql)
 
 
 def _bound(form: Signature, given: tuple[str, ...]) -> Choice | None:

@@ -17,7 +17,7 @@ from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sqlcore import DEFERS, TYPED_MARK, SchemaEntry, Tokens, folded, messages, quoted
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import UNSTORABLE, sql_error
 
 T = TypeVar("T")
 
@@ -146,10 +146,14 @@ class Editor:
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
-        tokens = Tokens("" if self.has_library else definition)
+        if self.has_library and not any(name in definition for name in UNSTORABLE):
+            return definition
+        tokens = Tokens(definition)
         for place in range(len(tokens)):
             word = tokens.name(place) if tokens[place - 1] == "collate" else tokens[place] * (tokens[place + 1] == "(")
-            if word.startswith(("pg_", DEFERS)):
+            if word in UNSTORABLE:
+                raise sql_error("0A000", f"{word.removeprefix('pg_')} is supported in statements, but not in a schema")
+            if word.startswith(("pg_", DEFERS)) and not self.has_library:
                 raise _needs_upgrade(word)
         return definition
 
