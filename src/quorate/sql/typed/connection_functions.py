@@ -26,6 +26,7 @@ from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
+from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
@@ -231,12 +232,16 @@ class ConnectionFunctions:
         return value
 
     def _serial_sequence(self, table_name: str, column_name: str) -> str | None:
-        table = self._catalog().describe(Reader(table_name).table_name())
+        catalog = self._catalog()
+        table = catalog.describe(Reader(table_name).table_name())
         if table is None or (column := table.column(column_name)) is None:
             raise sql_error("42703", f'column "{column_name}" of relation {table_name} does not exist')
-        if not column.identity:
+        if own := sequence_of(column):
+            name = Reader(own).table_name()
+        elif column.identity:
+            name = chosen_name(table.name, [column.name], "seq")
+        elif owned := owned_sequences(catalog, table.name, column.name):
+            name = owned[0]
+        else:
             return None
-        name = (
-            Reader(own).table_name() if (own := sequence_of(column)) else chosen_name(table.name, [column.name], "seq")
-        )
         return "public." + (name if name.isidentifier() and name.islower() else quoted(name))

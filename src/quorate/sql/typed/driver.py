@@ -33,7 +33,7 @@ from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
-from quorate.sql.typed.sequences import define_sequence
+from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
@@ -319,7 +319,7 @@ class TypedDriver:
         words = list(islice(words_of(text), 2))
         try:
             if words[1:] == ["sequence"]:
-                define_sequence(self.run, text, lambda name: table_of_ids(self.catalog(), name))
+                run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name))
             else:
                 run_definition(self, text)
         finally:

@@ -1,6 +1,6 @@
 """Sequences. Each is a row of one table, so backups and copies have its position."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.sql.typed.syntax import Reader
@@ -34,6 +34,15 @@ class SequenceRow(NamedTuple):
     cycles: bool = False
     last: int = 1
     is_called: bool = False
+
+
+class SequenceChange(NamedTuple):
+    """What a definition has done to one sequence. It has no old name after CREATE, and no name after DROP."""
+
+    old_name: str
+    name: str
+    # A table and a column, or nothing for NONE. None without OWNED BY.
+    owned_by: tuple[str, ...] | None = None
 
 
 _COLUMNS: Final = ", ".join(SequenceRow._fields)
@@ -73,14 +82,22 @@ def set_last_id(run: Run, table: str, last: int) -> None:
     run("INSERT INTO sqlite_sequence VALUES (?, ?)", (table, last))
 
 
-def define_sequence(run: Run, text: str, table_of: Callable[[str], str | None]) -> None:
-    """Run CREATE, ALTER or DROP SEQUENCE. The function returns the table whose ids have a name."""
+def define_sequence(
+    run: Run, text: str, table_of: Callable[[str], str | None], dropped: Container[str]
+) -> list[SequenceChange]:
+    """Run CREATE, ALTER or DROP SEQUENCE. The function returns the table whose ids have a name.
+
+    DROP also accepts the names in `dropped`.
+    """
+    changes = []
     reader, known = Reader(text), all_sequences(run)
     verb, _ = reader.expect("create", "alter", "drop"), reader.expect("sequence")
     is_lenient = reader.take("if not exists" if verb == "create" else "if exists")
     for name in reader.listed(reader.table_name) if verb == "drop" else [reader.table_name()]:
         table = None if name in known else table_of(name)
-        if (name in known or table is not None) == (verb == "create") or (table and verb == "drop"):
+        if verb == "drop" and name in dropped and name not in known:
+            changes.append(SequenceChange(name, ""))
+        elif (name in known or table is not None) == (verb == "create") or (table and verb == "drop"):
             # The sequence of ids has followed its table to the new name already.
             if not is_lenient and not (reader.take("rename to") and table_of(reader.name())):
                 raise (
@@ -91,17 +108,24 @@ def define_sequence(run: Run, text: str, table_of: Callable[[str], str | None]) 
         elif table is not None:
             _alter_ids(run, reader, name, table)
         else:
-            row = None if verb == "drop" else _with_options(reader, known.get(name), name)
+            if verb == "drop":
+                row = None
+                changes.append(SequenceChange(name, ""))
+            else:
+                given = _options(reader)
+                row = _with_options(given, known.get(name), name)
+                changes.append(SequenceChange(name if verb == "alter" else "", row.name, given.get("owned_by")))
             # A definition of the table makes this transaction write pages, so that `nextval` sees its change.
             run(f"CREATE TABLE IF NOT EXISTS {TABLE} ({_COLUMNS}, PRIMARY KEY (name)) WITHOUT ROWID")
             (current,) = run(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
             if row is not None:
                 position = row[-2:] if current is None or "restart" in reader.words else current
                 run(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
+    return changes
 
 
 def _alter_ids(run: Run, reader: Reader, name: str, table: str) -> None:
-    row = _with_options(reader, SequenceRow(name), name)
+    row = _with_options(_options(reader), SequenceRow(name), name)
     if row.increment != 1 or row.cycles or row.lowest != 1:
         raise sql_error("0A000", f'"{name}" gives the ids of {table}; change it with ALTER TABLE ... ALTER COLUMN')
     if "restart" in reader.words:
@@ -122,16 +146,24 @@ def _options(reader: Reader) -> dict[str, Any]:
         elif word.startswith("no "):
             given[_NUMBERS[word[3:]]] = None
         elif word == "owned by":
-            while reader.name() and reader.take("."):
-                pass
+            given["owned_by"] = _owner(reader)
         else:
             given |= {"type": reader.type().name} if word == "as" else {"name": reader.name()}
-    given.pop("cache", None)
     return given
 
 
-def _with_options(reader: Reader, old: SequenceRow | None, name: str) -> SequenceRow:
-    given = _options(reader)
+def _owner(reader: Reader) -> tuple[str, ...]:
+    if reader.take("none"):
+        return ()
+    names = [reader.name()]
+    while reader.take("."):
+        names.append(reader.name())
+    if len(names) < 2:
+        raise sql_error("42601", "OWNED BY needs table.column or NONE")
+    return tuple(names[-2:])
+
+
+def _with_options(given: dict[str, Any], old: SequenceRow | None, name: str) -> SequenceRow:
     row = (old or SequenceRow(name))._asdict() | dict.fromkeys(() if old else ("lowest", "highest", "start", "last"))
     limit = 1 << _BITS[row["type"]] - 1
     if "type" in given:
@@ -149,4 +181,4 @@ def _with_options(reader: Reader, old: SequenceRow | None, name: str) -> Sequenc
                 "22023",
                 f'sequence "{name}" needs {row["lowest"]} <= {row[key]} <= {row["highest"]} within {row["type"]}',
             )
-    return SequenceRow(**row)
+    return SequenceRow(*(row[field] for field in SequenceRow._fields))

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
+from quorate.sql.typed.enum_casts import with_checked_labels
 from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import Value, coerced, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
@@ -97,7 +98,8 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         value = scope.value(inner)
     name = (term.name if term.type.element != DYNAMIC else "") or value.name or term.name or target.element.name
     collation = collation or value.collation * (value.collation == "binary" and target.name == TEXT.name)
-    return coerced(value, target, "explicit")._replace(name=name, collation=collation)
+    result = coerced(value, target, "explicit")._replace(name=name, collation=collation)
+    return result if collation == value.collation else with_checked_labels(term, result)
 
 
 def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Value:

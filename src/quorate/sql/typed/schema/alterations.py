@@ -20,6 +20,7 @@ from quorate.sql.typed.schema.resolution import (
     with_constraint,
     with_resolved_type,
 )
+from quorate.sql.typed.schema.sequence_owners import drop_owned, rename_owner
 from quorate.sql.typed.schema.tables import drop_reference, rebuild, validate, without_constraint
 from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import drop_users, refuse_dependent, rename_in_sources, users_of
@@ -212,6 +213,7 @@ class Alteration:
             editor.run(f"ALTER TABLE {quoted(self._name)} DROP COLUMN {quoted(name)}")
         else:  # SQLite would parse the whole schema several times
             editor.rewrite_table(shorter)
+        drop_owned(editor, self._name, name)
 
     # -- constraints --------
 
@@ -312,3 +314,7 @@ class Alteration:
             editor.require_free(new)
             editor.run(f"{head} TO {quoted(new)}")
         rename_in_sources(editor, users, old, new)
+        if what == "to":
+            rename_owner(editor, (old,), (new,))
+        else:
+            rename_owner(editor, (self._name, old), (self._name, new))

@@ -102,14 +102,20 @@ class DefinitionParser(Parser):
         while self.word not in (",", ")", ""):
             name = self.name() if self.take("constraint") else ""
             if word := self.take("not null", "null"):
+                if word == "null" and not column.is_nullable and not column.identity:
+                    raise sql_error("42601", f'the column "{column.name}" is declared both NULL and NOT NULL')
                 column = replace(column, is_nullable=word == "null")
             elif self.take("default"):
+                if column.default:
+                    raise sql_error("42601", f'the column "{column.name}" has more than one default')
                 start, _ = self.place, self.expression_text()
                 self.place -= 2 * (self.words[self.place - 2] == "collate")
                 column = replace(column, default=self.source(start))
             elif collation := self.collation():
                 column = replace(column, collation=collation)
             elif self.word in ("generated", "as"):
+                if column.generated or column.identity not in ("", "serial"):
+                    raise sql_error("42601", f'the column "{column.name}" has more than one GENERATED clause')
                 column = self.with_generation(column)
             elif self.take("autoincrement"):
                 column = replace(column, identity="by default")

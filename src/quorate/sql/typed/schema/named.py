@@ -1,20 +1,22 @@
 """Enum types, collations and extensions. Each is stored as a view without rows, whose note has its definition."""
 
+import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.sql.typed.schema.alterations import Alteration
-from quorate.sql.typed.schema.conversions import change_type
+from quorate.sql.typed.schema.conversions import change_type, convert
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
-from quorate.sql.typed.schema.texts import INTERNAL, noted
-from quorate.sql.typed.schema.views import refuse_dependent
+from quorate.sql.typed.schema.stored import read_view
+from quorate.sql.typed.schema.texts import INTERNAL, noted, type_places, with_note, with_words_replaced
+from quorate.sql.typed.schema.views import recompile, refuse_dependent
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import quoted
+from quorate.sqlcore import SchemaEntry, quoted
 from quorate.sqlvalues import sql_error
 
 EXTENSIONS: Final = ("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp")
@@ -111,8 +113,54 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         added, side = parser.string(), parser.take("before", "after")
         place = read_place() + (side == "after") if side else len(labels)
         labels[place:place] = [added] * (action == "add value" or added not in labels)
-    _store(editor, "type", NamedDefinition(name, tuple(labels)))
-    for table_name, column in _columns(editor, "type", old.name):
+    new = NamedDefinition(name, tuple(labels))
+    _store(editor, "type", new)
+    if name != old.name:
+        _rename_in_casts(editor, old.name, name)
+    if before and any(before in read_view(one.sql).query for one in _casting_to(editor, name)):
+        raise unsupported(f"renaming the label {before}, which a view or trigger has,")
+    _change_columns(editor, old.name, new, before, after)
+    _recompile_checks(editor, name)
+    for entry in _casting_to(editor, name):
+        try:
+            recompile(editor, [entry])
+        except sqlite3.NotSupportedError:
+            # A view whose * has other columns now cannot be compiled again. Its casts refuse the new labels.
+            if "*" not in DefinitionParser(read_view(entry.sql).query).words:
+                raise
+
+
+def _casting_to(editor: Editor, name: str) -> list[SchemaEntry]:
+    """Return the views and triggers that name a type. They contain its labels, even if they use no such column."""
+    entries = [one for one in editor.catalog.mentioning(name, "view", "trigger") if not one.name.startswith(INTERNAL)]
+    return [one for one in entries if (user := read_view(one.sql)).is_typed and type_places(user.query, name)]
+
+
+def _rename_in_casts(editor: Editor, old: str, new: str) -> None:
+    for entry in _casting_to(editor, old):
+        user = read_view(entry.sql)
+        changed = replace(user, query=with_words_replaced(user.query, type_places(user.query, old), quoted(new)))
+        editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
+
+
+def _recompile_checks(editor: Editor, name: str) -> None:
+    """Give all casts in the tables with an enum type its current labels, also the casts of other columns."""
+    for table_name in dict(_columns(editor, "type", name)):
+        table = editor.find(table_name)
+        names = [
+            column
+            for one in table.constraints
+            if one.is_typed and type_places(one.check, name)
+            for column in one.columns
+        ]
+        names += [one.name for one in table.columns if one.is_typed and type_places(one.generated, name)]
+        if names:
+            convert(editor, table, {one: quoted(one) for one in names}, is_copied=False)
+
+
+def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before: str, after: str) -> None:
+    """Give the columns of an enum type its new definition. A renamed label is given as two literals."""
+    for table_name, column in _columns(editor, "type", old_name):
         table, using = editor.find(table_name), quoted(column.name)
         if before:
             others = [
@@ -131,6 +179,6 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         change_type(
             editor,
             table,
-            replace(column, enum=name, labels=tuple(labels), default=default),
+            replace(column, enum=new.name, labels=new.values, default=default),
             using,
         )

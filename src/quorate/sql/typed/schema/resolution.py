@@ -162,6 +162,9 @@ def _with_parent(editor: Editor, table: TableDefinition, one: ConstraintDefiniti
         raise sql_error(
             "42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"'
         )
+    writes_key = one.on_update == "cascade" or {one.on_update, one.on_delete} & {"set null", "set default"}
+    if writes_key and any(column_in(table, name).generated for name in one.columns):
+        raise sql_error("42601", "the action of a foreign key cannot change a generated column")
     editor.lock(keys=[parent.name + messages.REMOVALS])
     require_comparable(table, one := replace(one, parent=parent.name, parent_columns=names), parent)
     return one

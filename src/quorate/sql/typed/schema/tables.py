@@ -9,11 +9,13 @@ from msgspec.structs import replace
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.enum_origins import enum_types_of
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition, listed
 from quorate.sql.typed.schema.resolution import with_compiled_values, with_constraint, with_resolved_type
+from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent
 from quorate.sql.typed.syntax import unsupported
@@ -58,9 +60,11 @@ def _create(
 ) -> None:
     columns = table.columns
     if query:
-        query, shown = compiled_query(editor, query, tuple(one.name for one in columns))
+        source = query
+        query, shown = compiled_query(editor, source, tuple(one.name for one in columns))
         columns = tuple(
-            ColumnDefinition(one.name, one.type, collation="C" * one.is_bytewise, labels=one.labels) for one in shown
+            ColumnDefinition(one.name, one.type, collation="C" * one.is_bytewise, enum=enum, labels=one.labels)
+            for one, enum in zip(shown, enum_types_of(editor, source, shown), strict=True)
         )
     if len({folded(one.name) for one in columns}) < len(columns):
         raise sql_error("42701", "a column is specified more than once")
@@ -161,6 +165,8 @@ def drop_tables(editor: Editor, names: list[str], *, cascades: bool) -> None:
             editor.run(f"DROP TABLE {quoted(name)}")
         for column in table.columns:
             identities.drop_sequence(editor, column)
+    for name in names:
+        drop_owned(editor, name)
 
 
 def _term_tables(editor: Editor, table: TableDefinition) -> list[str]:
@@ -190,3 +196,5 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
     for table in tables.values() if restarts else ():
         for column in (one for one in table.columns if one.identity):
             identities.restart(editor, table, column)
+        for sequence in owned_sequences(catalog, table.name):
+            editor.site.define(f"ALTER SEQUENCE IF EXISTS {quoted(sequence)} RESTART")

@@ -74,6 +74,39 @@ def renamed(text: str, names: Mapping[str, str], only: Container[int] | None = N
     return " ".join([*pieces, reader.source(start)]).strip()
 
 
+def type_places(text: str, name: str) -> list[int]:
+    """Return the places where a source text has a name as the type of a cast or of a literal."""
+    reader = Reader(text)
+    places = []
+    # The word before each open parenthesis. AS is followed by a type only directly inside of CAST.
+    callers = [""]
+    before = ""
+    while reader.word:
+        reader.take("public .")
+        place = reader.place
+        word = reader.word
+        if reader.is_name:
+            is_cast = before == "::" or (before == "as" and callers[-1] == "cast")
+            if reader.name() == name and (is_cast or reader.is_string):
+                places.append(place)
+        else:
+            reader.next()
+        if word == "(":
+            callers.append(before)
+        elif word == ")":
+            callers.pop()
+        before = word
+    return places
+
+
+def with_words_replaced(text: str, places: Sequence[int], new: str) -> str:
+    """Replace the words at some places of a source text."""
+    for place in places:
+        reader = Reader(text)
+        text = f"{reader.source(0, place)} {new} {reader.source(place + 1, len(reader.words))}".strip()
+    return text
+
+
 def columns_of(index: IndexDefinition) -> set[str]:
     """Return the folded names that an index depends on."""
     return mentioned(index.condition, *(part.value for part in index.parts)).union(map(folded, index.include))

@@ -27,7 +27,13 @@ _ATTEMPT_COUNT_MAX: Final = 64
 
 
 def _compiled(editor: Editor, text: str, rows: Mapping[str, Relation] | None = None) -> Compiled:
-    schema = TypedSchema(b"", 0, editor.catalog)
+    return compiled_for(TypedSchema(b"", 0, editor.catalog), editor, text, rows)
+
+
+def compiled_for(
+    schema: TypedSchema, editor: Editor, text: str, rows: Mapping[str, Relation] | None = None
+) -> Compiled:
+    """Compile a statement of a definition."""
     while True:
         try:
             return compile_statement(text, schema, rows)
@@ -184,7 +190,12 @@ def _compiler_of(entry: SchemaEntry) -> Callable[[Editor, TableDefinition], str]
 
 def recompile_users(editor: Editor, table: str, column: str = "") -> None:
     """Compile the typed views and triggers again that use a changed column."""
-    for entry in users_of(editor, table, column):
+    recompile(editor, users_of(editor, table, column))
+
+
+def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
+    """Compile some views and triggers again, and those that use them."""
+    for entry in entries:
         if not (old := read_view(entry.sql)).is_typed:
             continue
         try:

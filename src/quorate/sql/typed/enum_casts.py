@@ -1,0 +1,44 @@
+"""Makes a cast to an enum type fail for a text that is not one of its labels."""
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.operands import Value
+from quorate.sql.typed.syntax import literal
+from quorate.sqlvalues import SqlType, are_labels, form_of, labels_of, sql_error
+
+
+def with_checked_labels(term: nodes.Cast, result: Value) -> Value:
+    """Return the result of a cast from another type.
+
+    Constants are checked at once, and a single parameter is left to the column that gets it. So both keep the text
+    by which SQLite matches the condition of a partial index.
+    """
+    labels = labels_of(result.collation)
+    is_single_parameter = isinstance(term.term, nodes.Parameter) and not result.type.is_array
+    if not labels or is_single_parameter:
+        return result
+    constants = _constants(term.term, result.type)
+    if constants is None:
+        # The collation raises the error. It compares the value with the lowest one, so the maximum is the value.
+        lowest = "[]" if result.type.is_array else labels[0]
+        return result.renamed(f"max({result.collated}, {literal(lowest)})")
+    for text, kind in constants:
+        is_valid = are_labels(form_of(kind.name).parse(text), result.collation) if kind.is_array else text in labels
+        if not is_valid:
+            raise sql_error("22P02", f'invalid input value for enum {term.name}: "{text}"')
+    return result
+
+
+def _constants(term: nodes.Term, kind: SqlType) -> list[tuple[str, SqlType]] | None:
+    """Return the texts that a term consists of, each with its type; None if it has anything else."""
+    if isinstance(term, nodes.Cast) and term.type == kind:
+        return _constants(term.term, kind)
+    if isinstance(term, nodes.Constant):
+        return [] if term.value is None else [(str(term.value), kind)]
+    if not isinstance(term, nodes.Operation) or term.name != "array":
+        return None
+    found = []
+    for item in term.operands:
+        if (inner := _constants(item, kind.element)) is None:
+            return None
+        found += inner
+    return found

@@ -1,0 +1,129 @@
+"""OWNED BY, which makes a sequence restart with a table, and disappear with a column.
+
+The table of sequences has no place for an owner. So the owner is stored as an enum type is, in the note of a view
+without rows. Earlier releases ignore that view, as they ignore OWNED BY.
+
+Programs for those releases drop such a sequence themselves, after its table. To keep them working, a sequence that
+was dropped with its owner leaves a note without an owner, and one DROP SEQUENCE succeeds for that note.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.editor import DefinitionSite, Editor
+from quorate.sql.typed.schema.identities import sequence_of
+from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
+from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
+from quorate.sql.typed.schema.texts import INTERNAL, noted, with_words_replaced
+from quorate.sql.typed.sequences import define_sequence
+from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlcore import folded, quoted
+from quorate.sqlvalues import sql_error
+
+_KIND: Final = "sequence_owner"
+_DROPPED: Final = ()
+
+
+def _owners(catalog: Catalog) -> dict[str, tuple[str, ...]]:
+    """Return the folded names of the table and the column for each sequence that has a note, or `_DROPPED`."""
+    return {name: one.values for name, one in catalog.named(_KIND).items()}
+
+
+def _set_owner(editor: Editor, sequence: str, owner: tuple[str, ...] | None) -> None:
+    # The names of sequences can differ only in their case, and those of views cannot.
+    view = f"{INTERNAL}{_KIND}_{sequence.encode().hex()}"
+    editor.lock()
+    editor.run(f"DROP VIEW IF EXISTS {quoted(view)}")
+    if owner is not None:
+        editor.run(f"CREATE VIEW {noted(view, NamedDefinition(sequence, owner))} AS SELECT 1 WHERE 0")
+
+
+def owned_sequences(catalog: Catalog, *names: str) -> list[str]:
+    """Return the sequences that OWNED BY has given to a table, or to a table and column."""
+    wanted = tuple(map(folded, names))
+    return [sequence for sequence, owner in _owners(catalog).items() if owner[: len(wanted)] == wanted]
+
+
+def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[[str], str | None]) -> None:
+    """Like `define_sequence`, and keep owners and defaults current."""
+    dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
+    for change in define_sequence(site.run, text, table_of, dropped):
+        editor = Editor(site, text)
+        before = _owners(editor.catalog)
+        owner = before.get(change.old_name) or None
+        if change.old_name and change.name not in ("", change.old_name):
+            _rename_in_defaults(editor, change.old_name, change.name)
+        if change.owned_by is not None:
+            owner = _new_owner(editor, change.name, change.owned_by)
+        if change.old_name != change.name and change.old_name in before:
+            _set_owner(editor, change.old_name, None)
+        if change.name and owner != before.get(change.name):
+            _set_owner(editor, change.name, owner)
+
+
+def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[str, ...] | None:
+    """Check the names after OWNED BY, and take the sequence from the serial column that has created it."""
+    editor.lock()
+    owner = None
+    if names:
+        column_in(editor.find(names[0], "table", "view"), names[1])
+        if editor.schema_of(names[0]) != "temp":  # the note would outlast the table
+            owner = tuple(map(folded, names))
+    for table, column in _users(editor.catalog, sequence):
+        if not sequence_of(column):
+            continue
+        if owner == (folded(table.name), folded(column.name)):
+            return None
+        if column.identity != "serial":
+            raise sql_error("0A000", f'cannot change the owner of the identity sequence "{sequence}"')
+        editor.lock(table.name)
+        editor.rewrite_table(with_column(table, replace(column, identity="")))
+    return owner
+
+
+def _users(catalog: Catalog, sequence: str) -> list[tuple[TableDefinition, ColumnDefinition]]:
+    """Return the columns whose defaults take values from a sequence."""
+    tables = filter(None, (catalog.describe(one.name) for one in catalog.mentioning("nextval", "table")))
+    return [(table, column) for table in tables for column in table.columns if _places(column.default, sequence)]
+
+
+def _places(default: str, sequence: str) -> list[int]:
+    """Return where a default has the name of a sequence as the argument of `nextval`."""
+    reader = Reader(default)
+    places = []
+    while reader.word:
+        if not reader.take("nextval ( cast (", "nextval ( (", "nextval ("):
+            reader.next()
+        elif reader.is_string and Reader(reader.string()).table_name() == sequence:
+            places.append(reader.place - 1)
+    return places
+
+
+def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
+    """Without this, a column would take its values from the next sequence that gets the old name."""
+    editor.lock()
+    for user, column in _users(editor.catalog, old):
+        editor.lock(user.name)
+        table = editor.find(user.name)
+        default = with_words_replaced(column.default, _places(column.default, old), literal(quoted(new)))
+        editor.rewrite_table(with_column(table, with_compiled_values(editor, table, replace(column, default=default))))
+
+
+def drop_owned(editor: Editor, *names: str) -> None:
+    """Drop the sequences of a table or column that is gone. One that another column needs only loses its owner."""
+    for sequence in owned_sequences(editor.catalog, *names):
+        if _users(editor.catalog, sequence):
+            _set_owner(editor, sequence, None)
+        else:
+            editor.site.define(f"DROP SEQUENCE IF EXISTS {quoted(sequence)}")
+            _set_owner(editor, sequence, _DROPPED)
+
+
+def rename_owner(editor: Editor, old: tuple[str, ...], new: tuple[str, ...]) -> None:
+    """Follow a table, or a table and column, to a new name."""
+    owners = _owners(editor.catalog)
+    for sequence in owned_sequences(editor.catalog, *old):
+        _set_owner(editor, sequence, (*map(folded, new), *owners[sequence][len(new) :]))
