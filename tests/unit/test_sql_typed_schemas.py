@@ -258,5 +258,5 @@ def test_typed_triggers_and_views_use_virtual_tables(site):
         CREATE TRIGGER copies AFTER INSERT ON t BEGIN
             SELECT RAISE(ABORT, 'empty') WHERE new.a = ''; INSERT INTO words VALUES (upper(new.a)); END""")
     with pytest.raises(sqlite3.IntegrityError, match="empty"):
-        site.rows("INSERT INTO t VALUES ('ä'); INSERT INTO t VALUES ('')")
+        site.rows("INSERT INTO t VALUES ('ä'); COMMIT; INSERT INTO t VALUES ('')")
     assert site.rows("ALTER TABLE words RENAME TO others; SELECT * FROM v") == [("Ä",)]

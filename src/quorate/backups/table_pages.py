@@ -4,7 +4,6 @@ So it covers every way of writing, including triggers and changes of the schema,
 sections 1.3, 1.6, 1.7, 2.1 and 2.6 of SQLite's "Database File Format".
 """
 
-import re
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -13,14 +12,12 @@ from typing import Final, NamedTuple
 from xxhash import xxh3_128_digest
 
 from quorate.backups.scratch import DiskMap
-from quorate.sqlcore import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head, block_count, find_block, find_tag
+from quorate.sqlcore import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head, Tokens, block_count, find_block, find_tag
 from quorate.sqlcore.btrees import INNER, TABLE_INNER, TABLE_LEAF, local_bytes, varint
 
 _FIXED_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 _ENCODINGS: Final = {2: "utf-16-le", 3: "utf-16-be"}
 _MEMORY_PAGE_COUNT_MAX: Final = 1_000
-_QUOTED: Final = re.compile(r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|/\*.*?(?:\*/|\Z)|--[^\n]*""", re.DOTALL)
-_PRIMARY_KEY: Final = re.compile(r"PRIMARY\s+KEY\s*\(([^)]*)", re.IGNORECASE)
 
 
 class _Cell(NamedTuple):
@@ -141,13 +138,18 @@ class TableHistory:
     def _rows(self, file: StoredFile, definition: _Definition, pages: Iterable[int]) -> Iterator[tuple[bytes, bytes]]:
         """Yield the identity and the digest of each row, and note its overflow pages."""
         # Without rowids, a record begins with the primary key.
-        listed = _PRIMARY_KEY.search(_QUOTED.sub(" ", definition.text))
-        key_count = 1 + listed[1].count(",") if listed else 1
+        key_count = _key_column_count(definition.text)
         for number in sorted(pages):
             for rowid, record, overflow_pages in file.node(number)[1]:
                 self._owners.update(dict.fromkeys(overflow_pages, number))
                 key = repr(_fields(record)[:key_count]).encode() if rowid is None else rowid.to_bytes(8, signed=True)
                 yield key, xxh3_128_digest(record)
+
+
+def _key_column_count(definition: str) -> int:
+    tokens = Tokens(definition)
+    lists = (tokens.items(opening) for opening in tokens.closing if tokens.has(opening - 2, "primary key"))
+    return next(map(len, lists), 1)
 
 
 def _walk(root: int, children: Callable[[int], list[int]]) -> dict[int, list[int]]:

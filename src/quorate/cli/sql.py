@@ -173,9 +173,11 @@ def _printer(notation: str) -> _Show:
 
 
 def _converse(connection: "Connection | Shell", keyspace: str, show: _Show) -> None:
-    from quorate.sql import Error, split_statements
+    from quorate.sql import Error, Shell
+    from quorate.sqlcore import SQLITE, split_script
 
-    for statement in split_statements(_prompt(keyspace)):
+    rules = connection._rules if isinstance(connection, Shell) else SQLITE
+    for statement in filter(str.strip, split_script(_prompt(keyspace), rules)):
         try:
             if cursor := connection.execute(statement):
                 show(cursor)

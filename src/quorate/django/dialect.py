@@ -7,33 +7,15 @@ with a replacement for it. So psycopg is not needed, and a real PostgreSQL in th
 import builtins
 import importlib.util
 import ipaddress
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
+from quorate.django.placeholders import as_literal, with_values
 from quorate.sql import _typed
-from quorate.sqlvalues import form_of, library
+from quorate.sqlvalues import library
 
 _PACKAGE: Final = "django.db.backends.postgresql"
-_NUMBERS: Final = ("int2", "int4", "int8", "numeric", "float8")
-
-
-def _quote(value: Any, _connection: object = None) -> str:
-    if value is None or isinstance(value, bool):
-        return "NULL" if value is None else str(value).lower()
-    kind = library.type_of(value).name
-    text = form_of(kind).show(library.encode(value))
-    if kind in _NUMBERS and text[-1].isdigit():
-        text = float.__repr__(value) if isinstance(value, float) else text
-        return f" {text}" if text[0] == "-" else text  # after a minus sign, it would begin a comment
-    return _typed.literal(text) if kind == "unknown" else f"CAST({_typed.literal(text)} AS {kind})"
-
-
-def with_values(sql: str, params: Any, _connection: object = None) -> str:
-    """Return a statement with literals in place of Django's placeholders."""
-    if isinstance(params, Mapping):
-        return sql % {name: _quote(value) for name, value in params.items() if f"%({name})" in sql}
-    return sql if params is None else sql % tuple(map(_quote, params))
 
 
 class _Json(library.TypedValue):
@@ -51,7 +33,7 @@ _DRIVER: Final = SimpleNamespace(
     errors=None,
     is_psycopg3=False,
     mogrify=with_values,
-    sql=SimpleNamespace(quote=_quote),
+    sql=SimpleNamespace(quote=as_literal),
 )
 
 

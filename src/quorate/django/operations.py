@@ -8,7 +8,8 @@ from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models import DateTimeField
 from django.db.models.sql.compiler import SQLInsertCompiler
 
-from quorate.django.dialect import PostgresOperations, with_values
+from quorate.django.dialect import PostgresOperations
+from quorate.django.placeholders import with_values
 
 
 class DatabaseOperations(PostgresOperations):

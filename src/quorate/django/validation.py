@@ -23,7 +23,9 @@ from django.db.migrations.loader import MigrationLoader
 import quorate.sql
 from quorate.api import open_sync
 from quorate.django.locations import _is_testing
+from quorate.django.placeholders import split_at_placeholders
 from quorate.sql import _typed
+from quorate.sqlcore import POSTGRESQL, split_script
 
 _VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
 _VENDOR_HINT: Final = (
@@ -96,7 +98,7 @@ class _Trial:
                 case ast.Call(ast.Attribute(attr="callproc")):
                     raise _typed.unsupported("a stored procedure")
                 case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
-                    self._run(re.sub(r"%%|%(?:\(\w+\))?s", lambda found: "%" if found[0] == "%%" else "NULL", text))
+                    self._run("NULL".join(split_at_placeholders(text).pieces))
                 case ast.Attribute(owner, "vendor") if re.search(r"conn|\bdb$", ast.unparse(owner)):
                     if "vendor" not in self._connection.settings_dict["OPTIONS"]:
                         self._found.append(checks.Warning(_VENDOR, _VENDOR_HINT, place, "quorate.W004"))
@@ -112,9 +114,9 @@ class _Trial:
             pass
 
     def _run(self, script: str, *further_findings: str) -> None:
-        for text in _typed.statements_in(script):
+        for text in split_script([script], POSTGRESQL):
             try:
-                if _VERBS.fullmatch(next(_typed.words_of(text), "")):
+                if _VERBS.fullmatch(next(_typed.words_of(text, POSTGRESQL), "")):
                     self._scratch.execute(text).close()
             except sqlite3.Error as error:
                 if getattr(error, "sqlstate", "") in (*_FINDINGS, *further_findings):

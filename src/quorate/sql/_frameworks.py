@@ -1,16 +1,19 @@
 """What the backends of Django and SQLAlchemy both need to know about SQLite."""
 
-import re
 from typing import Final
 
-_WORDS: Final = re.compile(r"(?:[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))*+(\w*+)\s*+(?:\w++\.)?(\w*)", re.DOTALL)
+from quorate.sql.dbapi.statements import words_of
+from quorate.sqlcore import SQLITE, LexicalRules
+
 # SQLite refuses or ignores these inside a transaction.
 _OUTSIDE: Final = frozenset(["BEGIN", "COMMIT", "END", "ROLLBACK", "VACUUM", "ATTACH", "DETACH", "PRAGMA"])
 _PRAGMAS_INSIDE: Final = frozenset(["USER_VERSION", "APPLICATION_ID", "DEFER_FOREIGN_KEYS"])
 
 
-def needs_transaction(statement: str) -> bool:
+def needs_transaction(statement: str, rules: LexicalRules = SQLITE) -> bool:
     """Return whether a connection without autocommit must begin a transaction before a statement."""
-    words = _WORDS.match(statement)
-    verb, second = (words[1].upper(), words[2].upper()) if words else ("", "")
-    return verb not in _OUTSIDE or (verb == "PRAGMA" and second in _PRAGMAS_INSIDE)
+    words = words_of(statement, rules)
+    verb = next(words, "").upper()
+    if verb == "PRAGMA":
+        return ["", *words][-1].upper() in _PRAGMAS_INSIDE
+    return verb not in _OUTSIDE

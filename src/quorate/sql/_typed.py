@@ -1,12 +1,15 @@
 """What Django and the command line need of typed connections. Importing it loads the compiler."""
 
-from quorate.sql.dbapi.statements import statements_in, words_of
+from quorate.sql.dbapi.statements import words_of
+from quorate.sql.typed.plain_statements import COMPILED_VERBS
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
 from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
-from quorate.sql.typed.syntax import Reader, literal, unsupported
+from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal, unsupported
 
 __all__ = [
+    "COMPILED_VERBS",
+    "TYPE_NAMES",
     "Catalog",
     "ColumnDefinition",
     "Hints",
@@ -14,7 +17,6 @@ __all__ = [
     "Reader",
     "TableDefinition",
     "literal",
-    "statements_in",
     "unsupported",
     "untyped_columns",
     "upgrade",

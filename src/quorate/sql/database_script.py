@@ -7,7 +7,7 @@ from typing import Any, cast
 from quorate.common.sql_errors import CommitUnknown, DatabaseError, ProgrammingError
 from quorate.sql import dbapi
 from quorate.sql.script import Script
-from quorate.sql.text import tokens_of
+from quorate.sqlcore import lex
 
 
 def reported(error: sqlite3.Error) -> DatabaseError:
@@ -20,6 +20,7 @@ class Shell:
 
     def __init__(self, connection: dbapi.Connection, show: Callable[[dbapi.Cursor], None]) -> None:
         self._connection, self._show = connection, show
+        self._rules = connection._lexical_rules
 
     @property
     def in_transaction(self) -> bool:
@@ -48,13 +49,14 @@ class DatabaseScript(Script):
 
     def __init__(self, shell: Shell, name: str, batch_count: int = 0) -> None:
         super().__init__(cast("Any", shell), name, batch_count)
+        self._rules = shell._rules
 
     def _words_of(self, text: str) -> list[str]:
         if "\0" in text:
             raise ProgrammingError(
                 "the statement has a zero byte; use UTF-8 for a script, and --import for an SQLite file"
             )
-        first = next(token[0] for token in tokens_of(text) if token[0] != ";")
+        first = next(token.text for token in lex(text, self._rules) if token.text != ";")
         if first == ".":
             raise ProgrammingError("commands that begin with a dot belong to the program sqlite3; give only SQL")
         return [first.upper()]

@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 from quorate.common.sql_errors import CommitUnknown, DataError, NotSupportedError, ProgrammingError
 from quorate.kernel.errors import IndefiniteError, QuorateError, UsageError
 from quorate.sql.tables.connection import Connection, Cursor
-from quorate.sql.text import is_unfinished, split_statements, tokens_of, words_of
+from quorate.sql.text import is_unfinished, words_of
+from quorate.sqlcore import SQLITE, LexicalRules, SqlToken, lex, split_script
 
 # What a dump of SQLite has for its query planner.
 _STATISTICS: Final = re.compile(r'ANALYZE "?SQLITE_(SCHEMA|MASTER)"?|INSERT INTO "?SQLITE_STAT\d"?')
@@ -23,7 +24,7 @@ class Statement(NamedTuple):
     last_line: int
 
 
-def statements_of(lines: Iterable[str]) -> Iterator[Statement]:
+def statements_of(lines: Iterable[str], rules: LexicalRules = SQLITE) -> Iterator[Statement]:
     """Yield the statements of a script, whose lines may end with LF, CRLF or CR.
 
     Within quotes, a line end like those outside of quotes becomes LF. Any other one is data and stays as it is.
@@ -37,31 +38,31 @@ def statements_of(lines: Iterable[str]) -> Iterator[Statement]:
             yield body + "\n" * bool(ends[-1])
 
     line_number, number, usual = 1, 0, ""
-    for text in split_statements(with_lf()):
+    for text in split_script(with_lf(), rules):
         own = ends[: text.count("\n")]
         del ends[: len(own)]
-        tokens = list(tokens_of(text))
+        tokens = list(lex(text, rules))
         first_line, line_number = line_number, line_number + len(own)
-        if not any(token[0] != ";" for token in tokens) and not is_unfinished(text):
+        if not any(token.text != ";" for token in tokens) and not is_unfinished(text, rules):
             continue
         is_quoted = _quoted_line_ends(text, tokens)
         outside = [end for end, is_data in zip(own, is_quoted, strict=True) if not is_data]
         usual = outside[-1] if outside else usual or "".join(ends[:1])
         kept = [end if is_data and end != usual else "\n" for end, is_data in zip(own, is_quoted, strict=True)]
         restored = "".join(part + end for part, end in zip(text.split("\n"), [*kept, ""], strict=True))
-        start, stop = (tokens[0].start(), tokens[-1].end()) if tokens else (text.rindex("/*"),) * 2
+        start, stop = (tokens[0].start, tokens[-1].end) if tokens else (text.rindex("/*"),) * 2
         number += 1
         yield Statement(restored, number, *(first_line + text.count("\n", 0, place) for place in (start, stop)))
 
 
-def _quoted_line_ends(text: str, tokens: list[re.Match[str]]) -> list[bool]:
+def _quoted_line_ends(text: str, tokens: list[SqlToken]) -> list[bool]:
     """Return for each line end whether it is within quotes."""
     found: list[bool] = []
     place = 0
     for token in tokens:
-        if count := token[0].count("\n"):
-            found += [False] * text.count("\n", place, token.start()) + [True] * count
-            place = token.end()
+        if count := token.text.count("\n"):
+            found += [False] * text.count("\n", place, token.start) + [True] * count
+            place = token.end
     return found + [False] * text.count("\n", place)
 
 
@@ -73,6 +74,8 @@ class Script:
         name: The source of the script, for errors.
         batch_count: Ignore BEGIN and COMMIT, and commit after this many statements; 0: do as the script says.
     """
+
+    _rules = SQLITE
 
     def __init__(self, connection: Connection, name: str, batch_count: int = 0) -> None:
         self._connection, self._name, self._batch_count = connection, name, batch_count
@@ -92,7 +95,7 @@ class Script:
     def run(self, lines: Iterable[str]) -> Iterator[Cursor]:
         """Yield the cursor of each statement. The message of an error has its line and `outcome`."""
         try:
-            for statement in statements_of(lines):
+            for statement in statements_of(lines, self._rules):
                 if cursor := self._run(statement):
                     yield cursor
             if self._batch_count and not self._ignored_begin:
@@ -128,8 +131,10 @@ class Script:
         previous = (self._open or self._done)[-1:]
         self._shares_lines |= any(one.last_line == statement.first_line for one in previous)
         self._current = statement
-        if is_unfinished(statement.text):
-            raise ProgrammingError("the input ends within this statement: a quote or a comment is not closed")
+        if is_unfinished(statement.text, self._rules):
+            raise ProgrammingError(
+                "the input ends within this statement: a parenthesis, a quote or a comment is not closed"
+            )
         words = self._words_of(statement.text)
         is_skipped = bool(_STATISTICS.fullmatch(" ".join(words[:3])))
         if self._batch_count:

@@ -30,6 +30,18 @@ from quorate.sqlcore.layout import (
     page_name,
     tag_at,
 )
+from quorate.sqlcore.lexer import (
+    COMMENT_KINDS,
+    POSTGRESQL,
+    SQLITE,
+    TYPED_SOURCE,
+    LexicalRules,
+    SqlToken,
+    is_simple,
+    lex,
+    opening_of,
+    string_parts,
+)
 from quorate.sqlcore.listing import database_sizes
 from quorate.sqlcore.row_log import (
     ROW_LOGS,
@@ -57,5 +69,6 @@ from quorate.sqlcore.schema import (
     TableFacts,
     pragma_rows,
 )
+from quorate.sqlcore.statement_ends import StatementEnds, split_script
 from quorate.sqlcore.tokens import Tokens, folded, quoted, without_literals
 from quorate.sqlcore.versions import NewVersion

@@ -2,15 +2,11 @@
 
 import re
 from collections.abc import Container, Iterator
+from itertools import pairwise
 from typing import Final
 
-_TOKEN: Final = re.compile(
-    r"""(?:[\s\ufeff]++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
-    ([xX]?'(?:[^']++|'')*+'?|"(?:[^"]++|"")*+"?|`(?:[^`]++|``)*+`?|\[[^\]]*+\]?
-    |\.?\d[\w.]*+(?:(?<=[eE])[+-]\d++)?|[?:@]?[\w$\x80-\U0010ffff]++|.|\Z)""",
-    re.DOTALL | re.VERBOSE | re.ASCII,
-)
-_LITERAL: Final = re.compile(r"[xX]?'|\.?\d")
+from quorate.sqlcore.lexer import SQLITE, LexicalRules, lex
+
 # SQLite takes text in double quotes for a value if no column has that name. So it is shown only where no value can be.
 _BEFORE_NAME: Final = re.compile(
     r"""(?:\.|\b(?:(?<!distinct\ )from|join|into|update|set|table|index|view|column|exists|as|references)
@@ -37,11 +33,15 @@ def _unquoted(word: str) -> str:
 def without_literals(sql: str, length_max: int = 300) -> str:
     """Return the start of a statement, with a question mark for each value and without comments."""
     shown = ""
-    for found in _TOKEN.finditer(sql):
-        is_value = _LITERAL.match(found[1]) or (
-            found[1].startswith('"') and not sql.startswith(".", found.end()) and not _BEFORE_NAME.search(shown)
+    previous_end = 0
+    for kind, text, start, end in lex(sql, SQLITE):
+        is_value = kind in ("string", "number", "open_quote") or (
+            text.startswith('"') and not sql.startswith(".", end) and not _BEFORE_NAME.search(shown)
         )
-        shown += " " * (found.start() < found.start(1)) + ("?" if is_value else found[1])
+        if start > previous_end:
+            shown += " "
+        shown += "?" if is_value else text
+        previous_end = end
         if len(shown) > length_max:
             return shown.strip()[:length_max] + "…"
     return shown.strip()
@@ -50,14 +50,14 @@ def without_literals(sql: str, length_max: int = 300) -> str:
 class Tokens:
     """The tokens of one statement, by their place. A place after the last one has the empty word."""
 
-    def __init__(self, sql: str) -> None:
-        found = [one for one in _TOKEN.finditer(sql) if one[1]]
-        if found and found[-1][1] == ";":
+    def __init__(self, sql: str, rules: LexicalRules = SQLITE) -> None:
+        found = list(lex(sql, rules))
+        if found and found[-1].text == ";":
             found.pop()
         # In lower case, and still with their quotes, so that a name never looks like a keyword.
-        self.words = [folded(one[1]) for one in found]
+        self.words = [folded(one.text) for one in found]
         # Each token with the space before it. A caller may edit these.
-        self.texts = [one[0] for one in found]
+        self.texts = [sql[start:end] for start, end in pairwise([0, *(one.end for one in found)])]
         # The place of each opening parenthesis → that of its closing one.
         self.closing: dict[int, int] = {}
         opened = []

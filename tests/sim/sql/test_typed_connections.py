@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 SCHEMA = """CREATE SEQUENCE invoice START 10 INCREMENT 5;
 CREATE TABLE t (id serial PRIMARY KEY, n integer, number bigint UNIQUE DEFAULT nextval('invoice'),
   made timestamptz DEFAULT now());
+COMMIT;
 INSERT INTO t (n) VALUES (10)"""
 
 
@@ -173,10 +174,10 @@ async def timeouts_that_were_set_end_waits(stage, one, other):
 
     lock, statement, write = quorate.sql.LockTimeout, quorate.sql.StatementTimeout, "UPDATE t SET n = 2"
     await other("BEGIN; UPDATE t SET n = 1")
-    assert await seconds_until(lock, f"SET lock_timeout = '2s'; {write}") == 2
+    assert await seconds_until(lock, f"SET lock_timeout = '2s'; COMMIT; {write}") == 2
     assert await seconds_until(lock, "SET LOCAL lock_timeout = '3s'; ALTER TABLE t ADD x int") == 3
     assert await seconds_until(lock, f"BEGIN; SET lock_timeout = '4s'; ROLLBACK; {write}") == 2
-    assert await seconds_until(statement, f"SET lock_timeout = 0; SET statement_timeout = '3s'; {write}") == 3
+    assert await seconds_until(statement, f"SET lock_timeout = 0; SET statement_timeout = '3s'; COMMIT; {write}") == 3
     assert await seconds_until(statement, "ALTER TABLE t ADD x int") == 3
     assert await seconds_until(statement, "SELECT pg_sleep(9)") == 3
     assert await one("RESET ALL; SELECT pg_sleep(4); SHOW lock_timeout") == "30s"

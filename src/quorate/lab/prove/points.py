@@ -222,7 +222,9 @@ class Points(contextlib.ExitStack):
     def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:
         if not isinstance(cursor.connection, Database) or not isinstance(text, str):
             return call()
-        return self._statement(call, cursor.connection, text, Reading.of(text, values))
+        return self._statement(
+            call, cursor.connection, text, Reading.of(text, values, cursor.connection._lexical_rules)
+        )
 
     def _close(self, call: Callable[[], T], sql: Any) -> T:
         if sql._refusal is None and sql._file in self._transactions and not _is_joined(sql):

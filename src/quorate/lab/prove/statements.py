@@ -10,17 +10,27 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorate.lab.prove.orders import Access
+from quorate.sqlcore import COMMENT_KINDS, SQLITE, LexicalRules, lex
 
 # Every statement reads this, so one whose tables are not known writes it.
 ALL_TABLES: Final = "all tables"
 _DATABASE_LOCK: Final = "the database lock"
 _WORD: Final = re.compile(r"\w+")
-_COMMENTS: Final = re.compile(r"\A(?:[\s(]++|--[^\n]*+|/\*.*?\*/)*+", re.DOTALL)
 _TARGET: Final = re.compile(r"\b(?:into|update(?: or \w++)?|delete from) [\"`\[]?(\w++)")
 _LOCKING: Final = re.compile(r"\bfor (?:update|share|key share|no key update)\b")
 _ACTION: Final = re.compile(r"\b(?:cascade|set null|set default)\b")
 _VOLATILE: Final = re.compile(r"advisory|nextval|setval")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
+
+
+def _without_comments(sql: str, rules: LexicalRules) -> str:
+    pieces = []
+    copied = 0
+    for token in lex(sql, rules, with_comments=True):
+        if token.kind in COMMENT_KINDS:
+            pieces.append(sql[copied : token.start])
+            copied = token.end
+    return " ".join([*pieces, sql[copied:]])
 
 
 def _condition_of(text: str, values: object) -> str:
@@ -42,9 +52,9 @@ class Reading:
     condition: str = ""
 
     @classmethod
-    def of(cls, sql: str, values: object = ()) -> "Reading":
+    def of(cls, sql: str, values: object = (), rules: LexicalRules = SQLITE) -> "Reading":
         """Read a statement with the values of its parameters."""
-        text = " ".join(_COMMENTS.sub("", sql).lower().split())
+        text = " ".join(_without_comments(sql, rules).lower().split())
         words = _WORD.findall(text) or [""]
         verb, target = words[0], _TARGET.search(_LOCKING.sub("", text))
         if verb == "with":

@@ -16,7 +16,7 @@ class StatementCompiler(PGCompiler):
     """Writes for a typed connection."""
 
     def render_bind_cast(self, type_: Any, dbapi_type: Any, sqltext: str) -> str:
-        """Use CAST, because the parameter may be in a `text()`, which must not have `::`."""
+        """Give a parameter its type, without the collation."""
         if isinstance(dbapi_type, types.Enum):  # a table of the old dialect has no such type
             return sqltext
         name = super().render_bind_cast(type_, dbapi_type, "").removeprefix("::")  # type: ignore[no-untyped-call]
@@ -85,6 +85,10 @@ class _Array(postgresql.ARRAY[Any]):
     render_bind_cast = True
 
 
+class _BigInteger(types.BigInteger):
+    render_bind_cast = True
+
+
 class _Number:
     def result_processor(self: Any, dialect: Any, coltype: Any) -> Any:
         if not self.asdecimal:
@@ -106,6 +110,7 @@ COLUMN_TYPES: Final = {
     types.JSON: _Json,
     postgresql.JSONB: _Jsonb,
     types.ARRAY: _Array,
+    types.BigInteger: _BigInteger,
     types.Numeric: _Numeric,
     types.Float: _Float,
 }

@@ -18,6 +18,7 @@ from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_tables import TypeHints
 from quorate.sql.alchemy.reflection import CatalogReflection
 from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import POSTGRESQL
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 
@@ -68,7 +69,11 @@ class ConcurrentDialect(CatalogReflection, QuorateDialect, PGDialect):  # type: 
     def _execute(self, database: Any, statement: str, context: Any, send: Callable[[str], object]) -> None:
         database._type_hints = self._hints
         # As with `sqlite3`, None means AUTOCOMMIT, or that an event handler sends BEGIN.
-        if database.isolation_level is not None and not database.in_transaction and needs_transaction(statement):
+        if (
+            database.isolation_level is not None
+            and not database.in_transaction
+            and needs_transaction(statement, POSTGRESQL)
+        ):
             database._begin_for_caller("BEGIN")
         send(statement)
 

@@ -25,7 +25,8 @@ from quorate.sql.databases.vfs import open_engine
 from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sql.dbapi.statements import Statement, statements_in, words_of
+from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sqlcore import SQLITE, split_script
 from quorate.workers.app import App
 
 # For statements that SQLite has marked as not read-only.
@@ -336,7 +337,8 @@ class Database(Connection):
     def _run_each(self, script: str) -> None:
         self._is_in_script = True
         try:
-            for text in statements_in(script):
+            # A typed connection takes a script whole, as one transaction.
+            for text in split_script([script], SQLITE) if self._typed is None else [script]:
                 for _ in self.execute(text):
                     pass
         finally:

@@ -15,6 +15,7 @@ from quorate.sql.dbapi.errors import translated
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Scratch
 from quorate.sql.dbapi.statements import Columns, Statement, StatementWatch
+from quorate.sqlcore import POSTGRESQL, SQLITE, LexicalRules
 
 LEGACY_TRANSACTION_CONTROL = -1
 
@@ -56,6 +57,10 @@ class BaseConnection(sqlite3.Connection):
         self._scratch_database: Scratch | None = None
         self._row_names: dict[Columns | None, sqlite3.Cursor] = {}
         self._thread, self._refusal = get_ident(), None
+
+    @property
+    def _lexical_rules(self) -> LexicalRules:
+        return SQLITE if self._typed is None else POSTGRESQL
 
     def _translated(self, error: Exception) -> Exception:
         """Return the error to raise for one that came out of the engine. A subclass can add what its VFS knows."""

@@ -191,7 +191,6 @@ class Cursor(sqlite3.Cursor):
 
     def _execute_typed(self, connection: BaseConnection, sql: str, parameters: Any) -> Self:
         self._statement = connection._statements.get("") or connection._statement("")
-        connection._watch.start(sql)
         return self._show(connection._typed.execute(sql, parameters))
 
     def _show(self, outcome: Outcome) -> Self:
@@ -274,7 +273,7 @@ class Cursor(sqlite3.Cursor):
         """Run one statement that writes for each item. Rows that it returns are dropped."""
         connection, count = self._check(), 0
         items, values = iter(parameters), ()
-        if exceeds_sqlite(sql):
+        if exceeds_sqlite(sql, connection._lexical_rules):
             self._rowcount = sum(Cursor.execute(self, sql, item).rowcount for item in items)
             return self
         self._ready = None
@@ -283,11 +282,12 @@ class Cursor(sqlite3.Cursor):
             self._abandon()
             self._columns, engine = (), connection.engine
             self._seen = self._confirm = None
-            statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
-            connection._watch.start(sql)
             if connection._typed is not None:
+                self._statement = connection._statements.get("") or connection._statement("")
                 self._rowcount = connection._typed.execute_many(sql, items)
                 return self
+            statement = self._statement = connection._statements.get(sql) or connection._statement(sql)
+            connection._watch.start(sql)
             if connection._driver is not None:
                 self._rowcount = connection._driver.execute_many(connection, statement, map(kept, map(bindable, items)))
                 return self

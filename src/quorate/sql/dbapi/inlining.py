@@ -6,11 +6,12 @@ into its text, as `ifnull(VALUE,NULL)`. Like a parameter, that has no affinity a
 """
 
 import math
-import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import apsw
+
+from quorate.sqlcore import SQLITE, LexicalRules, SqlToken, lex
 
 # A result has at most this many columns, so those that are parameters keep their names.
 _BOUND_COUNT: Final = 2_000
@@ -19,18 +20,17 @@ LONG_TEXT: Final = 2 * _BOUND_COUNT
 # Large values stay parameters while SQLite has room for them.
 _LITERAL_LENGTH_MAX: Final = 4_096
 _BOUND_COUNT_MAX: Final = 32_766
-_PLACEHOLDER: Final = re.compile(
-    r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)"""
-    r"|(\?[0-9]*|(?:[:@]|(?<![\w$])\$)[\w$\x80-\U0010ffff]+)",
-    re.DOTALL,
-)
 
 
-def exceeds_sqlite(text: object) -> bool:
+def _placeholders(text: str, rules: LexicalRules = SQLITE) -> Iterator[SqlToken]:
+    return (token for token in lex(text, rules) if token.kind == "parameter")
+
+
+def exceeds_sqlite(text: object, rules: LexicalRules) -> bool:
     """Return whether a statement has more placeholders than SQLite binds."""
     if not isinstance(text, str) or len(text) < _BOUND_COUNT_MAX:
         return False
-    return sum(map(bool, _PLACEHOLDER.findall(text))) > _BOUND_COUNT_MAX
+    return sum(1 for _ in _placeholders(text, rules)) > _BOUND_COUNT_MAX
 
 
 def inlined(text: str, values: Any) -> tuple[str, Any]:
@@ -53,23 +53,25 @@ def inlined(text: str, values: Any) -> tuple[str, Any]:
         count = max(count, number)
         return values[number - 1] if number <= len(values) else None
 
-    def replace(found: re.Match[str]) -> str:
-        if found[1] is None:
-            return found[0]
-        value = value_of(found[1])
+    def replace(mark: str) -> str:
+        value = value_of(mark)
         is_large = isinstance(value, str | bytes | memoryview) and len(value) > _LITERAL_LENGTH_MAX
         if len(bound) < (_BOUND_COUNT_MAX if is_large else _BOUND_COUNT):
             bound.append(value)
             return "?"
         return f" ifnull({_literal(value)},NULL)"
 
-    text = _PLACEHOLDER.sub(replace, text)
+    pieces = []
+    copied = 0
+    for token in _placeholders(text):
+        pieces += [text[copied : token.start], replace(token.text)]
+        copied = token.end
     if not is_named and count != len(values):
         raise apsw.BindingsError(
             "Incorrect number of bindings supplied. "
             f"The current statement uses {count}, and there are {len(values)} supplied."
         )
-    return text, bound
+    return "".join(pieces) + text[copied:], bound
 
 
 def _literal(value: Any) -> str:

@@ -7,14 +7,11 @@ from typing import Any, Protocol
 import apsw
 
 from quorate.common.sql_errors import DataError, ProgrammingError
+from quorate.sqlcore import SQLITE, LexicalRules, lex, split_script
 
 Columns = tuple[tuple[str, str | None], ...]
 """The name and the declared type of each column of a result."""
 
-# SQLite also skips a byte-order mark before any token.
-_BLANK = r"(?:[ \t\n\r\f][ \t\n\r\f\v]*|\ufeff|--[^\n]*|/\*.*?(?:\*/|\Z))*+"
-_ONLY_BLANK = re.compile(_BLANK, re.DOTALL)
-_WORD = re.compile(_BLANK + r"""(?:([\w$]+|\.)|(["'`])((?:(?!\2).|\2\2)*+)\2|\[([^\]]*)\])""", re.DOTALL)
 _ROW_VERBS = frozenset(["insert", "update", "delete", "replace"])
 _CONTROL_VERBS = frozenset(["begin", "commit", "end", "rollback", "savepoint", "release"])
 _NAMES_TABLE = re.compile(r"\b(?:from|in)\b", re.IGNORECASE)
@@ -22,7 +19,6 @@ _NAMES_TABLE = re.compile(r"\b(?:from|in)\b", re.IGNORECASE)
 _CONTENT_PRAGMAS = re.compile(
     r"(?:table|index|foreign_key)_\w+|\w+_(?:check|count)(?<!max_page_count)|(?:user|schema)_version|application_id"
 )
-_QUOTED_OR_END = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^\]]*\]?|--[^\n]*|/\*.*?(?:\*/|\Z)|;""", re.DOTALL)
 _ALL_COLUMNS = re.compile(r"(?<![(/])\*(?!/)")
 
 
@@ -63,7 +59,7 @@ class Statement:
 
     def __init__(self, engine: apsw.Connection, sql: str) -> None:
         check_text(engine, sql, ProgrammingError)
-        self.text = _only_statement(sql) if ";" in sql else sql
+        self.text = _only_statement(sql) if ";" in sql[:-1] else sql
         # What the application has written, if `text` was compiled from that.
         self.shown = self.text
         words = words_of(sql)
@@ -104,27 +100,19 @@ def check_text(engine: apsw.Connection, sql: str, null_error: type[Exception]) -
         raise null_error("the query contains a null character")
 
 
-def words_of(sql: str) -> Iterator[str]:
+def words_of(sql: str, rules: LexicalRules = SQLITE) -> Iterator[str]:
     """Yield the keywords, names and dots at the start of a statement, in lower case and without quotes."""
-    offset = 0
-    while found := _WORD.match(sql, offset):
-        yield (found[1] or found[3] or found[4] or "").lower()
-        offset = found.end()
-
-
-def statements_in(script: str) -> Iterator[str]:
-    """Yield the statements of a script, and then the text after the last semicolon."""
-    start = 0
-    # The body of a trigger contains semicolons, so SQLite decides which one ends the statement.
-    for found in _QUOTED_OR_END.finditer(script):
-        if found[0] == ";" and apsw.complete((text := script[start : found.end()]).replace("\ufeff", " ")):
-            yield text
-            start = found.end()
-    yield script[start:]
+    for kind, text, _, _ in lex(sql, rules):
+        if kind == "word" or text == ".":
+            yield text.lower()
+        elif kind in ("name", "string"):
+            yield text[1:-1].lower()
+        else:
+            return
 
 
 def _only_statement(sql: str) -> str:
-    first = next(statements_in(sql))
-    if not _ONLY_BLANK.fullmatch(sql, len(first)):
+    first = next(split_script([sql], SQLITE))
+    if any(lex(sql, SQLITE, len(first))):
         raise ProgrammingError("You can only execute one statement at a time.")
     return first

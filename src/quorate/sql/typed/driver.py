@@ -7,7 +7,6 @@ another schema, it raises SchemaChangedError before the statement has any effect
 import contextlib
 import re
 import sqlite3
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby, islice
@@ -16,7 +15,7 @@ from typing import Any, Final, Protocol, TypeVar
 import apsw
 
 from quorate.common.sql_errors import ProgrammingError
-from quorate.sql.concurrent.driver import Driven, Driver
+from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
@@ -24,16 +23,19 @@ from quorate.sql.databases.errors import not_serializable
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.parameters import bindable
 from quorate.sql.dbapi.results import Outcome
-from quorate.sql.dbapi.statements import Statement, statements_in, words_of
+from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
 from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.maintenance import maintenance_statements
+from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
+from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
@@ -42,7 +44,6 @@ from quorate.sqlvalues import SqlType, sql_error
 
 T = TypeVar("T")
 
-_COMPILED: Final = frozenset(["select", "with", "values", "insert", "replace", "update", "delete", "explain"])
 _DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "comment")
 _ADVICE: Final = {
     **dict.fromkeys(("listen", "unlisten", "notify"), "use a stream or a queue"),
@@ -63,14 +64,16 @@ def _fail_for_later_row() -> None:
     raise not_serializable("another transaction has added a conflicting row")
 
 
-class TypedConnection(Driven, Protocol):
+class TypedConnection(ScriptConnection, Protocol):
     """What this needs of the connection."""
 
     _type_hints: Hints | None
     _text_collation: str
     _time_zone: str
     _statements: dict[str, Statement]
+    _watch: StatementWatch
 
+    def _using(self) -> contextlib.AbstractContextManager[apsw.Connection]: ...
     def _statement(self, sql: str) -> Statement: ...
     def _run(self, sql: str) -> None: ...
 
@@ -162,21 +165,37 @@ class TypedDriver:
 
     def execute(self, sql: str, parameters: Any) -> Outcome:
         """Run a statement. Without parameters it may be several, and the result is that of the last."""
+        statements = self._statements_of(sql)
         try:
-            if isinstance(sql, str) and ";" in sql and not parameters:
-                *others, sql = [one for one in statements_in(sql) if Reader(one).word] or [""]
-                for text in others:
-                    deque(self._execute_one(text, ()).rows, 0)
-            return self._execute_one(sql, parameters)
+            if len(statements) == 1:
+                return self._execute_one(statements[0], parameters)
+            if parameters:
+                raise sql_error("42601", "You can only execute one statement at a time with parameters.")
+            if self.driver.is_running:  # a function of the application can only run queries
+                return [self._execute_whole(one) for one in statements][-1]
+            as_one = partial(self._as_one, self.driver.level)
+            return ScriptRun(self._connection, self._execute_whole, as_one).run(statements)
         finally:
             if self._settings.of_script and not self.driver.is_running:
                 self._settings.of_script.clear()
                 self._settings.apply()
 
-    def _execute_one(self, sql: str, parameters: Any) -> Outcome:
-        statement = self._connection._statements.get(sql) or self._connection._statement(sql)
-        verb = statement.verb
-        if verb in _COMPILED or (not verb and statement.text and Reader(sql).word):
+    def _statements_of(self, sql: str) -> tuple[PlainStatement, ...]:
+        check_text(self._space.engine, sql, ProgrammingError)
+        statements = plain_statements(sql) or (PlainStatement("", ""),)
+        self._connection._watch.start(statements[0].text)
+        return statements
+
+    def _execute_whole(self, plain: PlainStatement) -> Outcome:
+        """Run a statement of a script. Its error is translated before a rollback removes the tables that it names."""
+        self._connection._watch.start(plain.text)
+        with self._connection._using():
+            outcome = self._execute_one(plain, ())
+            return outcome._replace(rows=list(outcome.rows))
+
+    def _execute_one(self, plain: PlainStatement, parameters: Any) -> Outcome:
+        sql, verb = plain
+        if verb in COMPILED_VERBS:
             parsed = parse(sql)
             return self._run_compiled(parsed, [parsed.bind(parameters)])
         if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
@@ -195,11 +214,19 @@ class TypedDriver:
             return run() if self.driver.is_running else self.driver.guarded(sql, run)
         if verb in _ADVICE:
             raise unsupported(verb.upper(), _ADVICE[verb])
+        if verb in ("vacuum", "analyze", "analyse") and not parameters:
+            for text in maintenance_statements(sql, self.catalog(), in_transaction=self._connection.in_transaction):
+                self.run(text)
+            return Outcome((), ())
+        statement = self._connection._statements.get(sql) or self._connection._statement(sql)
         return self.driver.execute(self._connection, statement, bindable(parameters))
 
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
         """Run a statement for each item, and return the number of changed rows."""
-        if self._connection._statement(sql).verb not in _COMPILED:
+        (sql, verb), *others = self._statements_of(sql)
+        if others:
+            raise sql_error("42601", "You can only execute one statement at a time.")
+        if verb not in COMPILED_VERBS:
             raise ProgrammingError("executemany() can only execute DML statements.")
         parsed, rest, count = parse(sql), iter(items), 0
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):

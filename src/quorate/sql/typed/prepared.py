@@ -18,6 +18,7 @@ from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.term_parser import refuse_bit_string
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
 
@@ -67,9 +68,11 @@ def _parse(text: str) -> Parsed:
     explanation = parser.take("explain query plan", "explain")
     if explanation and parser.take("analyze", "verbose", "( analyze", "( verbose", "( format", "( costs"):
         raise unsupported("EXPLAIN with options", "leave them out")
-    return Parsed(
-        text, parser.statement(), tuple(parser.parameters), parser.position_count, parser.mark_count, explanation
-    )
+    tree = parser.statement()
+    if isinstance(tree, nodes.Query) and isinstance(tree.body, nodes.Select):
+        for term, _ in tree.body.items:
+            refuse_bit_string(term)
+    return Parsed(text, tree, tuple(parser.parameters), parser.position_count, parser.mark_count, explanation)
 
 
 _parse_once: Final = lru_cache(1024)(_parse)

@@ -5,23 +5,12 @@ import sqlite3
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from quorate.sqlcore import folded
+from quorate.sql.typed.quotes import value_of
+from quorate.sqlcore import TYPED_SOURCE, folded, lex
 from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 T = TypeVar("T")
 
-_TOKEN: Final = re.compile(
-    r"""(?:[\s\ufeff]++|--[^\n]*+|/\*.*?(?:\*/|\Z))*+
-    ("(?:[^"]++|"")*+"|[(),]|[eE]'(?:[^'\\]++|''|\\.)*+'|[xX]?'(?:[^']++|'')*+'|`(?:[^`]++|``)*+`
-    |(?:\d++\.?\d*+|\.\d++)(?:[eE][+-]?\d++)?\w*+|(\$(?:[A-Za-z_]\w*+)?\$).*?\2|[\w$\x80-\U0010ffff]++
-    |::|(?<![\w")?]):[A-Za-z_]\w*+|@?\?\?[|&]?|\?\d*+|<{1,3}->{1,3}|[-\#%]>>?|<<?%|<<=?|>>=?|[<>!=]=|!?~~?\*?
-    |<[>@]|@[>@]|\#-|&&|\|\||!!|=>|\^@|.|\Z)""",
-    re.DOTALL | re.VERBOSE | re.ASCII,
-)
-_IS_NAME: Final = re.compile(r"[\"`].+|[a-z_\x80-\U0010ffff][^']*", re.DOTALL).fullmatch
-_IS_STRING: Final = re.compile(r"e?'.|\$\w*\$", re.DOTALL).match
-_ESCAPE: Final = re.compile(rb"''|\\(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2})|(u\w{4}|U\w{8})|(.))", re.DOTALL)
-_CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 _SPELLINGS: Final = {
     "bool": "boolean",
     "int2": "smallint smallserial serial2",
@@ -38,6 +27,7 @@ _SPELLINGS: Final = {
     **dict.fromkeys(("json", "jsonb", "tsvector", "tsquery"), ""),
 }
 _TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (name, *others.split())}
+TYPE_NAMES: Final = frozenset(_TYPES)
 REFUSED_TYPES: Final = re.compile(
     r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|hstore|geometry|geography|raster|point|line|lseg|box|path|polygon"
     r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|citext|ltree|vector"
@@ -59,23 +49,17 @@ def unsupported(what: str, advice: str = "") -> sqlite3.Error:
     return sql_error("0A000", f"{what} is not supported{'; ' * bool(advice)}{advice}")
 
 
-def _unescaped(found: re.Match[bytes]) -> bytes:
-    octal, hexadecimal, code, other = found.groups()
-    if octal or hexadecimal:
-        return bytes([int(octal, 8) if octal else int(hexadecimal, 16)])
-    return chr(int(code[1:], 16)).encode() if code else _CONTROLS.get(other, other or b"'")
-
-
 class Reader:
-    """A cursor over the tokens of one statement. After the last one it shows the empty word."""
+    """A cursor over the tokens of a plain statement or a stored source. After the last one it shows the empty word."""
 
     def __init__(self, text: str) -> None:
         self.text, self.place = text, 0
-        self._found = [one for one in _TOKEN.finditer(text) if one[1]]
-        while self._found and self._found[-1][1] == ";":
+        self._found = list(lex(text, TYPED_SOURCE))
+        while self._found and self._found[-1].text == ";":
             self._found.pop()
         # In lower case, and still with their quotes, so that a name never looks like a keyword.
-        self.words = [folded(one[1]) for one in self._found] + [""] * 4
+        self.words = [folded(one.text) for one in self._found] + [""] * 4
+        self._kinds = [*(one.kind for one in self._found), ""]
 
     @property
     def word(self) -> str:
@@ -91,7 +75,7 @@ class Reader:
         if not self.word:
             raise self.error()
         self.place += 1
-        return self._found[self.place - 1][1]
+        return self._found[self.place - 1].text
 
     def has(self, phrase: str) -> bool:
         """Return whether some words follow."""
@@ -106,6 +90,14 @@ class Reader:
                 self.place += phrase.count(" ") + 1
                 return phrase
         return ""
+
+    def take_colon(self) -> None:
+        """Pass the colon of a slice. In `a[1 :n]`, the lexer has taken it for the start of a named parameter."""
+        if not self.take(":"):
+            token = self._found[self.place]
+            self._found[self.place] = token._replace(kind="word", text=token.text[1:], start=token.start + 1)
+            self._kinds[self.place] = "word"
+            self.words[self.place] = self.word[1:]
 
     def expect(self, *phrases: str) -> str:
         """Like `take`, but raise a syntax error."""
@@ -126,7 +118,7 @@ class Reader:
     def source(self, start: int, end: int | None = None) -> str:
         """Return the text between two places; by default up to the current one."""
         end = min(self.place if end is None else end, len(self._found))
-        return self.text[self._found[start].start(1) : self._found[end - 1].end()] if start < end else ""
+        return self.text[self._found[start].start : self._found[end - 1].end] if start < end else ""
 
     def listed(self, read: Callable[[], T]) -> list[T]:
         """Read items between commas."""
@@ -146,12 +138,12 @@ class Reader:
     @property
     def is_name(self) -> bool:
         """Whether a name or a keyword follows."""
-        return _IS_NAME(self.words[self.place]) is not None
+        return self._kinds[self.place] in ("word", "name")
 
     @property
     def is_string(self) -> bool:
         """Whether a literal in quotes follows."""
-        return _IS_STRING(self.words[self.place]) is not None
+        return self._kinds[self.place] == "string" and not self.word.startswith("x")
 
     def name(self) -> str:
         """Read a name. It keeps its case only in quotes."""
@@ -173,16 +165,7 @@ class Reader:
         """Read a literal in quotes."""
         if not self.is_string:
             raise self.error("a text in quotes")
-        text = self.next()
-        if text[0] == "'":
-            return text[1:-1].replace("''", "'")
-        if text[0] == "$":
-            width = text.index("$", 1) + 1
-            return text[width:-width]
-        try:
-            return _ESCAPE.sub(_unescaped, text[2:-1].encode()).replace(b"\0", b"\xff").decode()
-        except ValueError:
-            raise sql_error("22021", f"invalid escape in {text[:80]}") from None
+        return value_of(self.next())
 
     def integer(self) -> int:
         """Read a whole number."""

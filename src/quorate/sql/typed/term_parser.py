@@ -12,7 +12,7 @@ from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
 _OF_POSTGRESQL: Final = (
-    "#> #>> #- # @> <@ @@ @?? && ? ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~*"
+    "#> #>> #- # @> <@ @@ @ @?? && ? ?? ??| ??& ~ ~* !~ !~* ~~ ~~* !~~ !~~*"
     " <-> <<-> <<<-> <->> <->>> %> %>> <% <<% <<= >>= ^@"
 )
 _RANKS: Final = {
@@ -60,6 +60,14 @@ def _negated(term: Term, is_negated: object) -> Term:
     return Operation("not", [term]) if is_negated else term
 
 
+def refuse_bit_string(term: Term) -> None:
+    """Refuse X'1F' where PostgreSQL would show or count its bits. Elsewhere it is bytea, as in SQLite."""
+    if isinstance(term, Operation) and term.name == "||" and isinstance(term.operands[0], Constant):
+        term = term.operands[1]
+    if isinstance(term, Constant) and isinstance(term.value, bytes):
+        raise unsupported("a bit string", r"for bytes, write CAST('\x1f' AS bytea)")
+
+
 class TermParser(Reader, ABC):
     """The half of `Parser` that knows no clauses."""
 
@@ -102,6 +110,8 @@ class TermParser(Reader, ABC):
             return self._suffix(left)
         self.place += 1
         name = _SYNONYMS.get(word, word).replace("??", "?") + (self.take("|", "&") if word == "?" else "")
+        if word == "@":  # only before an operand is `@?` the absolute value of a parameter
+            name += self.expect("?")
         return self._binary(name, left, rank)
 
     def _binary(self, name: str, left: Term, rank: int) -> Term:
@@ -157,14 +167,17 @@ class TermParser(Reader, ABC):
         bounds, is_slice = list[Term](), False
         while not bounds or self.take("["):
             bounds += [Constant(1), Constant(1) if self.word == ":" else self.expression()]
-            if self.take(":"):
+            if self.word.startswith(":"):
+                self.take_colon()
                 bounds[-2:] = [bounds[-1], Constant(2**31 - 1) if self.word == "]" else self.expression()]
                 is_slice = True
             self.expect("]")
         return Operation("array_slice", [left, *bounds]) if is_slice else Operation("subscript", [left, *bounds[1::2]])
 
-    def _cast(self, term: Term) -> Term:
+    def _cast(self, term: Term) -> nodes.Cast:
         start, target = self.place, self.type()
+        if target.name in ("text", "bpchar"):
+            refuse_bit_string(term)
         return nodes.Cast(term, target, Reader(self.source(start)).table_name() if target.element == DYNAMIC else "")
 
     def _parenthesized(self) -> list[Term]:
@@ -198,6 +211,8 @@ class TermParser(Reader, ABC):
             return Constant(self.string())
         if word.startswith(("?", ":", "$")) and word[1:].replace("_", "a").isalnum():
             return self._parameter()
+        if "_" in word:  # Python would take it for a separator of digits
+            raise self.error()
         try:
             value = bytes.fromhex(word[2:-1]) if word.startswith("x'") else Decimal(word)
         except (ValueError, InvalidOperation):
@@ -232,7 +247,7 @@ class TermParser(Reader, ABC):
             term = self._case()
         elif word == "array" and self.word == "[":
             term = self._array()
-        elif word in ("interval", "date", "time", "timestamp", "timestamptz") and self.word in ("?", "null"):
+        elif word in ("interval", "date", "time", "timestamp", "timestamptz") and self._has_bare_value():
             term = nodes.Cast(Constant(None) if self.take("null") else self._parameter(), SqlType(word))
         elif self.is_string or self.take("with time zone", "without time zone"):
             self.place = start
@@ -243,8 +258,14 @@ class TermParser(Reader, ABC):
             self.place = start
         return term
 
+    def _has_bare_value(self) -> bool:
+        """Return whether NULL or a parameter follows. Before an operand, `?` is the operator of jsonb."""
+        return self.word == "null" or (self.word == "?" and not self.peek().startswith(("'", "?", "&")))
+
     def _typed_literal(self) -> Term:
         term = self._cast(value := Constant(None))
+        if term.type.name == "bpchar":  # unlike in a cast, the length is not 1 by default
+            term.type = SqlType("bpchar")
         value.value = self.string()
         if value.value.lstrip("+-").isdigit() and (unit := self.take(*_UNITS)):
             value.value += f" {unit}"
@@ -315,6 +336,8 @@ class TermParser(Reader, ABC):
         is_distinct = self.take("distinct", "all") == "distinct"
         call = FunctionCall(name, [] if self.word == ")" else self.listed(self.expression), is_distinct, self._order())
         self.expect(")")
+        if name in ("length", "get_bit", "set_bit") and call.arguments:
+            refuse_bit_string(call.arguments[0])
         if self.take("within group ("):  # the sorted values become the last arguments
             call.order, _ = self._order(), self.expect(")")
             call.name += " within group"

@@ -1,0 +1,134 @@
+"""Runs several statements of one text in PostgreSQL's implicit transactions (section 55.2.2.1 of its manual).
+
+BEGIN, COMMIT and ROLLBACK divide a script into blocks. Outside of a transaction, a block begins one. The end of the
+text commits it, an error rolls it back, and BEGIN turns it into an ordinary transaction.
+
+Inside a transaction, an error undoes the block. PostgreSQL would refuse to commit that transaction. Ours stays usable,
+and must not commit half of a script.
+"""
+
+import contextlib
+import sqlite3
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Final, Protocol
+
+from quorate.sql._frameworks import needs_transaction
+from quorate.sql.concurrent.driver import Driven
+from quorate.sql.concurrent.kinds import control_of
+from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed import nodes
+from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
+from quorate.sql.typed.prepared import parse
+from quorate.sql.typed.syntax import Reader
+
+_CONTROL_VERBS: Final = ("begin", "start", "commit", "end", "rollback", "savepoint", "release")
+_ROW_VERBS: Final = ("insert", "replace", "update", "delete")
+_BEGIN: Final = PlainStatement("BEGIN", "begin")
+_COMMIT: Final = PlainStatement("COMMIT", "commit")
+_ROLLBACK: Final = PlainStatement("ROLLBACK", "rollback")
+_NOTHING: Final = Outcome((), ())
+
+
+class ScriptConnection(Driven, Protocol):
+    """What a script needs of its connection."""
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        ...
+
+
+def _control(statement: PlainStatement) -> str:
+    """Return `Control.verb`, or the empty text for a statement that is not about transactions."""
+    return control_of(statement.text).verb if statement.verb in _CONTROL_VERBS else ""
+
+
+def _locks_rows(statement: PlainStatement) -> bool:
+    if statement.verb in ("with", "select", "("):
+        with contextlib.suppress(sqlite3.Error):  # it is raised in its turn
+            tree = parse(statement.text).tree
+            return isinstance(tree, nodes.Change) or bool(tree.locking)
+    return statement.verb in _ROW_VERBS
+
+
+def _is_set_local(statement: PlainStatement) -> bool:
+    return statement.verb == "set" and Reader(statement.text).has("set local")
+
+
+def _runs_outside(statement: PlainStatement) -> bool:
+    return not _control(statement) and not needs_transaction(statement.text)
+
+
+@dataclass
+class ScriptRun:
+    """Runs a script on a connection."""
+
+    connection: ScriptConnection
+    # Runs a statement to its last row.
+    execute: Callable[[PlainStatement], Outcome]
+    # Makes the statements inside it succeed or fail together, in a transaction of their own if none is open.
+    as_one: Callable[[], contextlib.AbstractContextManager[None]]
+
+    def run(self, statements: Sequence[PlainStatement]) -> Outcome:
+        """Return the outcome of the last statement."""
+        controls = [_control(one) for one in statements]
+        if any(controls):  # a rollback cannot undo all that precedes a syntax error
+            for one in statements:
+                if one.verb in COMPILED_VERBS:
+                    parse(one.text)
+        start = 0
+        for place, control in enumerate(controls):
+            if control in ("begin", "commit", "rollback"):
+                self._run_block(statements[start:place], statements[place])
+                start = place + 1
+        # VACUUM and most pragmas cannot be part of a transaction. At the end of a script, they follow its commit.
+        end = len(statements)
+        while end > start and _runs_outside(statements[end - 1]):
+            end -= 1
+        outcome = self._run_block(statements[start:end], None)
+        return self._run_each(statements[end:], outcome)
+
+    def _run_each(self, statements: Sequence[PlainStatement], outcome: Outcome = _NOTHING) -> Outcome:
+        for statement in statements:
+            outcome = self.execute(statement)
+        return outcome
+
+    def _run_block(self, block: Sequence[PlainStatement], ending: PlainStatement | None) -> Outcome:
+        start = next((at for at, one in enumerate(block) if not _runs_outside(one)), len(block))
+        self._run_each(block[:start])
+        block = block[start:]
+        if ending is None and any(_locks_rows(one) or _is_set_local(one) for one in block):
+            # Without autocommit, these begin a transaction that the application ends.
+            self.connection._before_driven(is_write=True, is_rows=True)
+        # `as_one` suffices unless the script controls the transaction. As in SQLite, SAVEPOINT begins one itself.
+        is_controlled = ending is not None or any(map(_control, block))
+        if block and is_controlled and block[0].verb != "savepoint" and not self.connection.in_transaction:
+            return self._run_in_new_transaction(block, ending or _COMMIT)
+        outcome = _NOTHING
+        for control, group in groupby(block, _control):
+            with contextlib.nullcontext() if control else self.as_one():
+                outcome = self._run_each(list(group))
+        if ending is not None and not self._is_redundant(ending):
+            self.execute(ending)
+        return outcome
+
+    def _is_redundant(self, ending: PlainStatement) -> bool:
+        """Return whether PostgreSQL would only warn that there is a transaction already, or that there is none."""
+        if _control(ending) == "begin":
+            return self.connection.in_transaction and not control_of(ending.text).level
+        return not self.connection.in_transaction
+
+    def _run_in_new_transaction(self, block: Sequence[PlainStatement], ending: PlainStatement) -> Outcome:
+        stays_open = _control(ending) == "begin"
+        self.execute(ending if stays_open else _BEGIN)
+        try:
+            outcome = self._run_each(block)
+        except BaseException:
+            with contextlib.suppress(sqlite3.Error):  # the transaction has ended, and the first error says why
+                self.execute(_ROLLBACK)
+            raise
+        if not stays_open:
+            self.execute(ending)
+        return outcome
