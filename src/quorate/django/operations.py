@@ -22,10 +22,6 @@ class DatabaseOperations(PostgresOperations):
         """That for PostgreSQL inserts many rows as arrays, which would only be unpacked again."""
         return SQLInsertCompiler if compiler_name == "SQLInsertCompiler" else super().compiler(compiler_name)
 
-    def lookup_cast(self, lookup_type: str, internal_type: str | None = None) -> str:
-        """Use standard syntax, because projects put the text of a queryset into raw statements."""
-        return str(super().lookup_cast(lookup_type, internal_type)).replace("%s::text", "CAST(%s AS text)")
-
     # If the entry of DATABASES has a TIME_ZONE, tables of the old engine have times in it, without a zone.
 
     def _convert_sql_to_tz(self, sql: str, params: Any, tzname: str | None) -> Any:

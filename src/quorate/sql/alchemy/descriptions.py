@@ -15,7 +15,7 @@ from quorate.sql.typed.schema.model import (
 )
 from quorate.sql.typed.sequences import _with_options
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import Tokens
+from quorate.sqlcore import TYPED_SOURCE, Tokens
 
 _SPELLINGS: Final = {"bool": "BOOLEAN", "int2": "SMALLINT", "int4": "INTEGER", "int8": "BIGINT", "bpchar": "CHAR",
                      "float4": "REAL", "float8": "DOUBLE_PRECISION", "timestamptz": "TIMESTAMP"}  # fmt: skip
@@ -92,7 +92,7 @@ def _given(**options: Any) -> dict[str, Any]:
 
 
 def _bare(expression: str) -> str:
-    tokens = Tokens(expression)
+    tokens = Tokens(expression, TYPED_SOURCE)
     return _bare(tokens.text(1, -1).strip()) if tokens.closing.get(0) == len(tokens) - 1 else expression
 
 

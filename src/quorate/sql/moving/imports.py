@@ -16,7 +16,7 @@ from quorate.sql.moving.table_loads import CREATE_PROGRESS, TableLoad, writing
 from quorate.sql.moving.their_schema import row_sources, stored_functions, their_blueprint
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sqlcore import Tokens, quoted
+from quorate.sqlcore import TYPED_SOURCE, Tokens, quoted
 
 _CACHE_KIB: Final = 65_536
 _IS_FAR: Final = "isfinite({0}) AND {0} NOT BETWEEN '0001-01-01' AND '9999-12-31 23:59:59.999999'"
@@ -62,7 +62,7 @@ def import_postgresql(
 
 def _attempt(typed: Database, functions: set[str], text: str) -> str:
     # SQLite may have another function of the same name. PostgreSQL prints a call without a space.
-    tokens = Tokens(text)
+    tokens = Tokens(text, TYPED_SOURCE)
     if called := functions.intersection(tokens.name(at - 1) for at in tokens.closing if tokens.texts[at] == "("):
         return f"it calls the stored function {min(called)}"
     try:

@@ -9,6 +9,7 @@ import psycopg
 
 from quorate.common.sql_errors import DatabaseError
 from quorate.kernel.errors import UsageError
+from quorate.sqlcore import TYPED_SOURCE, Tokens
 
 # These decide how values are printed, and keep the user's limits from ending or filtering a long copy.
 _SETTINGS: Final = """SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;
@@ -17,12 +18,15 @@ SET jit = off; SELECT set_config(name, '0', false) FROM pg_settings
 WHERE name IN ('statement_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')"""
 # As SQLAlchemy spells a URL.
 _DRIVER: Final = re.compile(r"\Apostgres(?:ql)?\+\w++")
-_QUESTION_MARKS: Final = re.compile(r"""('[^']*+'?|"[^"]*+"?)|\?\?""")
 
 
 def in_their_spelling(text: str) -> str:
     """Return a definition without the doubled question marks that an ORM gives us for the operators of JSON."""
-    return _QUESTION_MARKS.sub(lambda match: match[1] or "?", text)
+    tokens = Tokens(text, TYPED_SOURCE)
+    for place, word in enumerate(tokens.words):
+        if word in ("??", "??|", "??&", "@??"):
+            tokens.texts[place] = tokens.texts[place].replace("??", "?")
+    return tokens.text()
 
 
 class PostgresServer:

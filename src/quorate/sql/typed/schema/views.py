@@ -20,7 +20,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, StoredColumn, Table
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
 _ATTEMPT_COUNT_MAX: Final = 64
@@ -204,7 +204,7 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
             raise unsupported(
                 f'this change of a column that the {entry.kind} "{entry.name}" uses', str(cause)
             ) from None
-        if "*" in Tokens(old.query).words and _read_names(text) != _read_names(entry.sql):
+        if "*" in Tokens(old.query, TYPED_SOURCE).words and _read_names(text) != _read_names(entry.sql):
             raise unsupported(
                 f'this change of a column that the {entry.kind} "{entry.name}" uses', "its * has other columns now"
             )
@@ -229,7 +229,7 @@ def rename_in_sources(editor: Editor, users: list[SchemaEntry], old: str, new: s
     for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names and one not in users]:
         if not (user := read_view(entry.sql)).is_typed or folded(old) not in mentioned(user.query):
             continue
-        count = [*map((tokens := Tokens(user.query)).name, range(len(tokens)))].count(folded(old))
+        count = [*map((tokens := Tokens(user.query, TYPED_SOURCE)).name, range(len(tokens)))].count(folded(old))
         choices = (some for size in range(count, 0, -1) for some in combinations(range(count), size))
         for some in islice(choices, _ATTEMPT_COUNT_MAX):
             with contextlib.suppress(sqlite3.ProgrammingError):
