@@ -325,14 +325,17 @@ class Driver:
             first = next(cursor.execute(text, parameters), None)
             columns = None if first is None else cursor.get_description()
             rows = [] if first is None else [first, *islice(cursor, PART_COUNT - 1)]
+            if statement.has_effects:  # they happen now, whether or not the application fetches the rows
+                rows += cursor
         except BaseException:
             cursor.close(force=True)
             if seen is not None:
                 seen.has_failed = True
             raise
+        is_complete = statement.has_effects or len(rows) < PART_COUNT
         if seen is not None:
-            seen.add(rows, len(rows) < PART_COUNT)
-        if len(rows) < PART_COUNT:
+            seen.add(rows, is_complete)
+        if is_complete:
             return Outcome(rows, columns)
         space.pending.add(rest := PendingRows(cursor, space.file, self.clock, seen))
         return Outcome(rest.rows(rows), columns)
@@ -374,6 +377,10 @@ class Driver:
         tx, text = self.tx, statement.text
         is_narrow = is_plain and kind is not StatementKind.OTHER
         if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not tx.writes_pages:
+            if statement.has_effects and (statement.verb != "insert" or statement.reads_content):
+                # A first run on an older version would have its effects for rows that no longer match.
+                self.space.finish_queries()
+                tx.show_current()
             locking = LockingStatement(tx, self.clock, text, items, statement.steps)
             try:
                 run = locking.execute()

@@ -45,6 +45,7 @@ class Statement:
     __slots__ = (
         "changes_rows",
         "columns",
+        "has_effects",
         "is_control",
         "is_prepared",
         "is_readonly",
@@ -73,6 +74,8 @@ class Statement:
         self.reads_content = bool(_CONTENT_PRAGMAS.fullmatch(self.pragma) if self.pragma else _NAMES_TABLE.search(sql))
         # For the driver of the connection, if it has one.
         self.kind: object = None
+        # Whether it calls a function whose effect no rollback takes back, such as `nextval`.
+        self.has_effects = False
         self.steps: Steps | None = None
         self.is_prepared = False
         self.is_readonly = False

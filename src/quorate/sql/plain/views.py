@@ -61,7 +61,8 @@ class _Floats:
     def compile(self, term: nodes.Term, scope: Scope) -> Value:
         outer, self._operands = self._operands, []
         value = compile_term(term, scope)
-        if value.type.name == "numeric" and not isinstance(term, nodes.Reference | nodes.Subquery):
+        is_column = isinstance(term, nodes.Reference | nodes.Subquery) or id(term) in scope.unit.facts.replaced
+        if value.type.name == "numeric" and not is_column:
             scale = self._scale(term, value)
             sql = f"CAST({f'round({value.sql}, {scale})' if scale else value.sql} AS NUMERIC)"
             value = value.renamed(sql)._replace(type=SqlType("numeric", () if scale is None else (1000, scale)))

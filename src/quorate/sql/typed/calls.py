@@ -5,10 +5,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Mark, Role, volatility_of
 from quorate.sql.typed.local_times import ZONE, local_call, printed
+from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
 from quorate.sql.typed.overloads import choose, is_ambiguous
-from quorate.sql.typed.scopes import Scope, computed_once
+from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import (
@@ -141,20 +143,19 @@ def role_of(name: str) -> str:
 
 def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     """Compile a call in an expression."""
-    name, start = folded(call.name), len(scope.unit.mentions)
+    name = folded(call.name)
+    facts = scope.unit.facts
     arguments = [_argument(one, call, scope) for one in call.arguments if one != nodes.Star()]
     is_aggregate = role_of(name) == "aggregate" or name in ("count", "min", "max", *_SQLITE_AGGREGATES)
     if is_aggregate or call.window or call.order or call.condition or call.is_distinct:
         value = _over_rows(call, name, arguments, scope)
-        if scope.sets is None:  # it belongs to a query around this one, which SQLite accepts only in a select list
-            own = [quoted(one.qualifier) + "." for one in scope.sources]
-            if call.window or '".' not in value.sql or any(one in value.sql for one in own):
-                raise sql_error("42803", f"the aggregate or window function {name} is not allowed in this place")
-            value = value.renamed(f"(SELECT {value.sql})")
-        if call.window is None:  # it belongs to the innermost query whose columns it uses
-            owner = next((one for one in scope.chain() if one.take_mentions(start)), scope)
-            owner.has_aggregate |= owner.sets is not None
+        if call.window is None:
+            _place_aggregate(call, scope)
+        else:
+            _place_window_function(call, call.window, scope)
     elif name in ("coalesce", "ifnull", "greatest", "least") and arguments:
+        if name == "coalesce":
+            scope.refuse_sets(call, "COALESCE")
         value = _one_of(name, unified(arguments, name.upper()))
     elif name == "nullif" and len(arguments) == 2:
         first, second = unified(arguments, "NULLIF")
@@ -172,22 +173,59 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         if name in _OF_BOTH:
             raise unsupported(f"the function {name}", f"use {_OF_BOTH[name]}")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
-        scope.take_mentions(start)  # it may be an aggregate of the application
+        facts.note_mark(call, Mark(Role.FOREIGN, scope.level))
     else:
         value = applied(name, arguments)
-        value = _in_select_list(value, name, scope) if role_of(name) == "set" else value
+        if role_of(name) == "set":
+            value = _in_select_list(value, name, scope)
+            facts.note_mark(call, Mark(Role.SET, scope.level))
+        elif volatility := volatility_of(name):
+            facts.note_mark(call, Mark(volatility, scope.level))
     return value._replace(name=name.partition(" ")[0])
+
+
+def _place_aggregate(call: nodes.FunctionCall, scope: Scope) -> None:
+    """Give an aggregate to the innermost query whose columns it uses. Without any, it stays in its own."""
+    facts = scope.unit.facts
+    operands = [call.arguments, call.order, call.condition]
+    level = max(facts.column_levels(operands, scope.level), default=scope.level)
+    owner = next(one for one in scope.chain() if one.level == level)
+    if owner.sets is None:
+        raise sql_error("42803", f"the aggregate function {call.name} is not allowed in this place")
+    if facts.has(operands, Role.AGGREGATE | Role.WINDOW, level):
+        raise sql_error("42803", "an aggregate function cannot contain another one, or a window function")
+    scope.refuse_sets(operands, "an aggregate")
+    if call.condition and (call.is_distinct or call.order) and facts.has(call.arguments, Role.EFFECT):
+        raise unsupported("a function with effects in a sorted aggregate with FILTER", "call it in a subquery")
+    facts.note_mark(call, Mark(Role.AGGREGATE, level))
+    owner.has_aggregate = True
+    if owner is not scope:
+        owner.lends_results = True
+
+
+def _place_window_function(call: nodes.FunctionCall, window: nodes.Window, scope: Scope) -> None:
+    facts = scope.unit.facts
+    if scope.sets is None or facts.has([call.arguments, call.condition, window], Role.WINDOW, scope.level):
+        raise sql_error("42P20", f"the window function {call.name} is not allowed in this place")
+    scope.refuse_sets(call, "a window function")
+    # PostgreSQL computes an argument whenever a frame needs it, and SQLite once for each row before it sorts.
+    is_one_pass = window == nodes.Window() and folded(call.name) not in (*_OF_OTHER_ROWS, *_RANKINGS)
+    if (call.condition or not is_one_pass) and facts.has([call.arguments, call.condition], Role.EFFECT):
+        raise unsupported("a function with effects in the arguments of a window function", "call it in a subquery")
+    facts.note_mark(call, Mark(Role.WINDOW, scope.level))
+    scope.has_window = True
 
 
 def _argument(term: nodes.Term, call: nodes.FunctionCall, scope: Scope) -> Value:
     """`count(t.*)` leaves out the rows that an outer join has added, in which even a NOT NULL column is NULL."""
-    if not isinstance(term, nodes.Star):
+    if not isinstance(term, nodes.Star) or id(term) in scope.unit.facts.replaced:
         return scope.value(term)
-    is_count = call.name == "count" and not call.is_distinct
-    sources = [one for one in scope.sources if one.name == folded(term.table) and is_count]
-    if (found := next((one for source in sources for one in source.columns if not one.is_nullable), None)) is None:
-        raise unsupported(f"the whole row {term.table}.* as a value", "name its columns")
-    return found
+    owner, table = scope.table(folded(term.table)) or (scope, None)
+    if call.name == "count" and not call.is_distinct and isinstance(table, Source):
+        for stored, column in zip(table.columns, table.shown(), strict=True):
+            if not stored.is_nullable:
+                return scope.bind(term, column, owner)
+    raise unsupported(f"the whole row {term.table}.* as a value", "name its columns")
 
 
 def _for_sqlite(value: Value) -> str:
@@ -224,14 +262,13 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
     if call.condition is not None:
         condition = coerced(scope.value(call.condition), BOOL, what="FILTER").sql
         over = f" FILTER (WHERE {condition})"
-        if call.window is not None and computed_once(condition) == condition:
+        if call.window is not None and not scope.unit.facts.has(call.condition, Role.VOLATILE):
             # In a window, SQLite computes the arguments also for the rows that are left out, which may fail.
             arguments = [one if one.stored else one.renamed(f"iif({condition}, {one.sql}, NULL)") for one in arguments]
     if call.window is not None:
         if call.is_distinct or call.order:
             raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
         over += f" OVER ({_window(call.window, scope)})"
-    scope.has_window |= call.window is not None
     if name == "count" and len(arguments) <= 1:
         counted = "".join(f"DISTINCT {one.ordered}" if call.is_distinct else one.stored or one.sql for one in arguments)
         return Value(f"count({counted or '*'}){over}", INT8, is_nullable=False)
@@ -289,6 +326,8 @@ def _window(window: nodes.Window, scope: Scope) -> str:
         [one if isinstance(one, str) else scope.value(one) for one in window.frame],
     )
     offsets = [one for one in frame if isinstance(one, Value)]
+    if scope.unit.facts.has(window.frame, Role.VOLATILE):
+        raise unsupported("a volatile function in the offset of a frame", "pass its result as a parameter")
     if offsets and frame[0] == "range" and len(window.order) == 1:
         key, *distances = _as_numbers(scope.value(window.order[0].term), offsets)
         order = " ORDER BY " + sort_key(key.ordered, key, window.order[0])

@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.queries import compile_common
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.returning import compile_returning
 from quorate.sql.typed.row_notes import IS_UNTOUCHED
-from quorate.sql.typed.scopes import MARK, Scope, Source
+from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import unsupported

@@ -5,11 +5,13 @@ from typing import Any, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan, compile_change
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Effects, Relation, Relations, TypedColumn
-from quorate.sql.typed.scopes import MARK, Scope, Source, Unit, computed_once
+from quorate.sql.typed.scopes import MARK, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
@@ -28,6 +30,8 @@ class Compiled(NamedTuple):
     skipped: tuple[str, ...] = ()
     source: "Compiled | None" = None
     steps: StepPlan | None = None
+    # See `Statement`.
+    has_effects: bool = False
 
 
 def compile_expression(
@@ -41,17 +45,17 @@ def compile_expression(
     """Compile an expression of a definition. With a target, its text is what that column stores."""
     term = (parser := Parser(text)).expression()
     parser.expect_end()
-    unit = Unit(relations or relation, compile_term, compile_query)
+    unit = Unit(relations or relation, compile_term, compile_query, is_stored=True, allows_subqueries=False)
     value = Scope(unit, None, [Source.of(relation, relation.name, row)]).value(term)
     return value if target is None else Value(assigned(value, target), target.type)
 
 
 def compile_statement(text: str, relations: Relations, rows: Mapping[str, Relation] | None = None) -> Compiled:
     """Compile a statement of a definition. The rows are NEW and OLD of a trigger."""
-    found = compile_tree(tree := Parser(text).statement(), relations, (), (), rows)
+    found = compile_tree(Parser(text).statement(), relations, (), (), rows, is_stored=True)
     if found.skipped:
         raise unsupported("skipping the conflicts of an exclusion constraint in a trigger", "use WHERE NOT EXISTS")
-    return found._replace(text=computed_once(found.text)) if isinstance(tree, nodes.Query) else found
+    return found
 
 
 def compile_tree(
@@ -61,9 +65,11 @@ def compile_tree(
     values: Sequence[Any],
     rows: Mapping[str, Relation] | None = None,
     effects: Effects | None = None,
+    *,
+    is_stored: bool = False,
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
-    unit = Unit(relations, compile_term, compile_query, types, values)
+    unit = Unit(relations, compile_term, compile_query, types, values, is_stored=is_stored)
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True
@@ -71,7 +77,9 @@ def compile_tree(
         text, columns, skipped, query, steps = compile_change(tree, scope, effects or Effects())
     else:
         columns = (found := scope.rows(tree)).columns
-        text, skipped, query = found.text(names=[one.name for one in columns]), (), ""
+        names = [one.name for one in columns]
+        text = found.subquery(names) if is_stored else found.text(names=names)
+        skipped, query = (), ""
         steps = None
     shown = [
         TypedColumn(one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "") for one in columns
@@ -83,4 +91,10 @@ def compile_tree(
 
 def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
     pieces = text.split(MARK)
-    return Compiled("?".join(pieces[::2]), columns, list(map(int, pieces[1::2])), unit.pinned)
+    return Compiled(
+        "?".join(pieces[::2]),
+        columns,
+        list(map(int, pieces[1::2])),
+        unit.pinned,
+        has_effects=Role.EFFECT in unit.facts.roles,
+    )

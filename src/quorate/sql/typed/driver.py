@@ -279,6 +279,7 @@ class TypedDriver:
         statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]
         if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
             statement, given = Statement(self._space.engine, short[0]), [short[1]]
+            statement.has_effects = prepared.statement.has_effects
         if prepared.steps is not None:
             statement = SteppedWrite(self.driver, prepared.steps, items[0]).added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)

@@ -55,6 +55,11 @@ class Quantified:
     right: Term
     is_all: bool
 
+    @property
+    def is_membership(self) -> bool:
+        """Whether it means IN or NOT IN."""
+        return self.operator == ("<>" if self.is_all else "=")
+
 
 @dataclass(slots=True)
 class SortKey:
@@ -153,6 +158,10 @@ class Join:
     condition: Term | None = None
     using: list[str] = field(default_factory=list)
     is_natural: bool = False
+    # A name for the columns of USING, and one for the whole join.
+    using_alias: str = ""
+    alias: str = ""
+    column_names: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -240,3 +249,15 @@ class Change:
     origin: FromItem | Join | None = None
     where: Term | None = None
     returning: Items = field(default_factory=list)
+
+
+def fields_of(term: Term) -> list[Term]:
+    """Return the fields of a row, or the term itself."""
+    return term.operands if isinstance(term, Operation) and term.name == "row" else [term]
+
+
+def conjuncts_of(term: Term) -> list[Term]:
+    """Return the conditions that must all hold for a term to hold."""
+    if isinstance(term, Operation) and (term.name == "and" or (term.name == "or" and len(term.operands) == 1)):
+        return [one for operand in term.operands for one in conjuncts_of(operand)]
+    return [term]

@@ -6,6 +6,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
+from quorate.sqlvalues import sql_error
 
 _CHANGES: Final = ("insert", "replace", "update", "delete")
 _JOINS: Final = ("join", "inner", "cross", "left", "right", "full", "natural")
@@ -105,7 +106,9 @@ class Parser(TermParser):
                 raise unsupported(word[:-2].upper(), "combine one query for each grouping with UNION ALL")
             select.group = self.listed(self.expression)
         select.having = self._condition("having")
-        select.windows = dict(self.listed(self._named_window) if self.take("window") else ())
+        for name, window in self.listed(self._named_window) if self.take("window") else ():
+            if select.windows.setdefault(name, window) is not window:
+                raise sql_error("42P20", f'window "{name}" is already defined')
         return Query(select)
 
     def _named_window(self) -> tuple[str, nodes.Window]:
@@ -134,11 +137,25 @@ class Parser(TermParser):
     def _joins(self, left: FromItem | Join) -> FromItem | Join:
         while self.word in _JOINS:
             is_natural, kind = bool(self.take("natural")), self.take("left", "right", "full") or "inner"
-            self.take("outer", "inner", "cross")
+            needs_condition = self.take("outer", "inner", "cross") != "cross" and not is_natural
             self.expect("join")
-            left = Join(left, self._from_item(), kind, self._condition("on"), is_natural=is_natural)
-            left.using = self.enclosed(self.name) if self.take("using") else []
+            right = self._from_item()
+            if needs_condition and self.word in _JOINS:
+                right = self._nested_joins(right)
+            left = Join(left, right, kind, self._condition("on"), is_natural=is_natural)
+            if self.take("using"):
+                left.using = self.enclosed(self.name)
+                left.using_alias = self.name() if self.take("as") else ""
         return left
+
+    def _nested_joins(self, first: FromItem | Join) -> FromItem | Join:
+        """Read the right side of `a JOIN b JOIN c ON … ON …`. Without the second ON, SQLite joins from the left."""
+        before = (self.place, self.position_count, self.mark_count)
+        nested = self._joins(first)
+        if self.word in ("on", "using") and self.peek() != "conflict":
+            return nested
+        self.place, self.position_count, self.mark_count = before
+        return first
 
     def _from_item(self) -> FromItem | Join:
         if self.take("lateral") and self.word == "(":
@@ -154,6 +171,9 @@ class Parser(TermParser):
                 inner.origin = self._query_after(inner.origin)
             self.expect(")")
             if isinstance(inner, Join):
+                if alias := self._alias():
+                    inner.alias = alias
+                    inner.column_names = self._names()
                 return inner
             item = inner
         if alias := self._alias():

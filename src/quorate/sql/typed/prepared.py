@@ -89,6 +89,7 @@ class Prepared:
     def __init__(self, engine: apsw.Connection, parsed: Parsed, compiled: Compiled, ids: IdUse | None = None) -> None:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
+        self.statement.has_effects = compiled.has_effects
         self.order, self.pinned = compiled.order, compiled.pinned
         self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
         self.spelled: frozenset[int] = frozenset()

@@ -68,6 +68,8 @@ class Relation(NamedTuple):
     # The folded names of its primary key, and whether a typed connection has defined it.
     key: tuple[str, ...] = ()
     is_typed: bool = False
+    # The source of a typed view.
+    query: str = ""
     # The names of its exclusion constraints that are not deferrable.
     exclusions: tuple[str, ...] = ()
 

@@ -8,11 +8,12 @@ import sqlite3
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.queries import compile_items
 from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.row_notes import NOTE_MATCH, RESULT_NUMBERS, RESULT_VALUE
-from quorate.sql.typed.scopes import Scope, Source
+from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import quoted
 
@@ -68,22 +69,18 @@ def _by_second_query(
         passed.append(column.sql)
         return column.renamed(f"{RESULT_VALUE}(quorate_result.key, {len(passed) - 1})")
 
-    def copy_of(source: Source) -> Source:
-        return Source(source.name, list(map(passed_on, source.shown())), qualifier=source.qualifier)
-
     if needs_matches:
         if not effects.rowid:
             raise unsupported("RETURNING of another table's columns in this statement", "return them with a subquery")
         passed.append(effects.rowid)
     # The driver learns from the write which tables have to be current.
     passed += [f"EXISTS (SELECT 1 FROM {quoted(name)})" for name in effects.read_by_returning]
-    second = Scope(scope.unit, scope.outer, [copy_of(changed)])
+    second = Scope(scope.unit, scope.outer, [changed.with_values(passed_on)])
     clause = " RETURNING " + ", ".join(passed)
     note_match = ""
     if needs_matches:
         returned_count = len(passed)
-        second.sources += map(copy_of, scope.sources[1:])
-        second.merged = {name: passed_on(column) for name, column in scope.merged.items()}
+        second.namespaces += [one.with_values(passed_on) for one in scope.namespaces[1:]]
         rowid = f"{quoted(scope.sources[0].qualifier)}.{effects.rowid}"
         note_match = f"{NOTE_MATCH}({', '.join([rowid, *passed[returned_count:]])})"
     columns = compile_items(change.returning, second)

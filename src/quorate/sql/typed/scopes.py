@@ -12,22 +12,28 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.operands import Value, column_value
+from quorate.sql.typed.facts import Facts, Mark, Role
+from quorate.sql.typed.namespaces import JoinAlias, Namespace, Source, Visible
+from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import Relation, Relations
-from quorate.sql.typed.syntax import literal
-from quorate.sqlcore import ROWID_NAMES, folded, quoted
-from quorate.sqlvalues import DYNAMIC, INT8, SqlType, library, same, sql_error
+from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlcore import folded, quoted
+from quorate.sqlvalues import SqlType, library, same, sql_error
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
 _MARKED: Final = re.compile(f"{MARK}(\\d+){MARK}")
-_NUMBERED: Final = re.compile(f"{MARK}\\d+{MARK}|quorate_from_\\d+")
-_IS_VOLATILE: Final = re.compile(r"\b(?:random|pg_(?:random_uuid|clock_time|nextval|setval|advisory|sleep))\(").search
+UNLIMITED: Final = " LIMIT -1 OFFSET 0"
+"""SQLite neither merges a subquery with OFFSET into the query around it, nor moves conditions into it."""
+ONLY_ROW: Final = "quorate_row"
+"""The source that a SELECT without FROM gets if it needs a column. See `Scope.row_columns`."""
 
 
-def computed_once(query: str) -> str:
-    """Return a query for FROM. Without OFFSET, SQLite would call `random()` or `nextval()` for each use of a column."""
-    return f"SELECT * FROM ({query}) LIMIT -1 OFFSET 0" if _IS_VOLATILE(query) else query
+class Output(NamedTuple):
+    """A column of a result."""
+
+    term: nodes.Term
+    value: Value
 
 
 class Rows(NamedTuple):
@@ -40,7 +46,9 @@ class Rows(NamedTuple):
     is_plain: bool = True
     is_part: bool = True
     has_one_row: bool = False
-    may_lock: bool = False
+    # Whether a subquery in it already has the locking clause of the query.
+    is_locked: bool = False
+    volatility: Role = Role.NONE
 
     def text(self, items: Sequence[str] = (), names: Sequence[str] = ()) -> str:
         """Return the query, by default with its own columns."""
@@ -51,23 +59,27 @@ class Rows(NamedTuple):
             + self.after
         )
 
+    def subquery(self, names: Sequence[str] = ()) -> str:
+        """Return its text for FROM, in which each volatile column is computed once for each row that is read.
+
+        SQLite would copy the expression of a column to each of its uses, and drop a column that has none.
+        """
+        text = self.text(names=names)
+        if self.volatility:
+            text = f"SELECT * FROM ({text}){UNLIMITED}"
+        if Role.EFFECT in self.volatility:
+            columns = [quoted(one) for one in names] or [f"_{at}" for at in range(len(self.columns))]
+            text = f"SELECT * FROM ({text}) WHERE typeof(coalesce(NULL, {', '.join(columns)})) <> ''"
+        return text
+
     def wrapped(self) -> Rows:
         """Return a plain query that selects from this one."""
         columns = [one.renamed(f"_{at}") for at, one in enumerate(self.columns)]
-        return Rows(columns, after=f" FROM ({computed_once(self.text())})", has_one_row=self.has_one_row)
+        return Rows(columns, after=f" FROM ({self.subquery()})", has_one_row=self.has_one_row)
 
     def plain(self) -> Rows:
         """Return a plain query with the same rows."""
-        return self if self.is_plain else self.wrapped()
-
-
-class _Mention(NamedTuple):
-    """A column that a query uses after GROUP BY, and outside of its aggregates."""
-
-    source: Source
-    name: str
-    # The column, and each expression around it.
-    texts: list[str]
+        return self if self.is_plain and not self.volatility else self.wrapped()
 
 
 @dataclass(slots=True)
@@ -84,7 +96,16 @@ class Unit:
     pinned: dict[tuple[int, Callable[[Any], Any]], Any] = field(default_factory=dict)
     tables: list[Relation] = field(default_factory=list)
     numbers: Iterator[int] = field(default_factory=count)
-    mentions: list[_Mention] = field(default_factory=list)
+    # Whether the text goes into the schema, and whether SQLite takes subqueries in that place.
+    is_stored: bool = False
+    allows_subqueries: bool = True
+    # The query of each subquery or expanded view in FROM, and the columns of each SELECT, by the ids of their nodes.
+    subqueries: dict[int, nodes.Query] = field(default_factory=dict)
+    outputs: dict[int, list[Output]] = field(default_factory=dict)
+    facts: Facts = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.facts = Facts(self.values, self.pinned)
 
     def inlined(self, sql: str, kind: type = str) -> str:
         """Replace the parameters of a kind by their values. An index on an expression is found by its text."""
@@ -111,44 +132,9 @@ class Unit:
             library.install(engine)
             return literal(engine.execute(f"SELECT {self.inlined(sql, object)}").get)
 
-    @staticmethod
-    def shape_of(sql: str) -> str:
-        """Return a text without the numbers of its parameters and aliases."""
-        return _NUMBERED.sub("?", sql)
-
     def new_alias(self) -> str:
         """Return a name that the statement does not use."""
         return f"quorate_from_{next(self.numbers)}"
-
-
-class Source:
-    """A table, a subquery or a function in FROM. The qualifier is the name that SQLite has for it."""
-
-    def __init__(self, name: str, columns: list[Value], relation: Relation | None = None, qualifier: str = "") -> None:
-        self.name, self.relation, self.qualifier = folded(name), relation, qualifier
-        self.columns = columns
-        # Whether an outer join can make its columns NULL, and whether they need its name before them.
-        self.is_optional = self.needs_name = False
-        self._places: dict[str, list[int]] = {}
-        for place, column in enumerate(columns):
-            self._places.setdefault(folded(column.name), []).append(place)
-
-    @classmethod
-    def of(cls, relation: Relation, name: str, qualifier: str) -> Source:
-        """Return a table or a view."""
-        return cls(name, [column_value(one, qualifier) for one in relation.columns.values()], relation, qualifier)
-
-    def shown(self, name: str | None = None) -> list[Value]:
-        """Return the columns with a folded name, or all."""
-        found = self.columns if name is None else [self.columns[at] for at in self._places.get(name, ())]
-        return [one._replace(is_nullable=True) for one in found] if self.is_optional else found
-
-    def hidden(self, name: str) -> list[Value]:
-        """Return the rowid, or what may be a hidden column of a virtual table."""
-        if self.relation is None or (name not in ROWID_NAMES and any(one.type != DYNAMIC for one in self.columns)):
-            return []
-        sql = f"{quoted(self.qualifier or self.name)}.{quoted(name)}"
-        return [Value(sql, INT8 if name in ROWID_NAMES else DYNAMIC, name=name)]
 
 
 @dataclass(slots=True)
@@ -158,8 +144,6 @@ class Scope:
     unit: Unit
     outer: Scope | None = None
     sources: list[Source] = field(default_factory=list)
-    # The columns of USING, which stand for those of both sides.
-    merged: dict[str, Value] = field(default_factory=dict)
     # For each table of WITH, the name that SQLite has for it, and its columns.
     common: dict[str, tuple[str, list[Value]]] = field(default_factory=dict)
     windows: dict[str, nodes.Window] = field(default_factory=dict)
@@ -167,6 +151,27 @@ class Scope:
     has_window: bool = False
     # The calls that return sets, with their aliases in FROM. None where no such call may be.
     sets: dict[str, str] | None = None
+    # Whether a subquery uses one of its aggregates or window functions, which must then be computed first.
+    lends_results: bool = False
+    # See `row_columns`.
+    row_column: str = ""
+    uses_row_column: bool = False
+    # The qualifiers of the outer sources that it has used. SQLite would prefer a later source with such a name.
+    outer_qualifiers: set[str] = field(default_factory=set)
+    # The sources as names see them: those in a join are visible only through that join.
+    namespaces: list[Namespace] = field(init=False)
+    # The number of scopes around it.
+    level: int = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.namespaces = list(self.sources)
+        self.level = 0 if self.outer is None else self.outer.level + 1
+
+    def add(self, source: Source) -> None:
+        """Add a source of FROM."""
+        source.number = len(self.sources)
+        self.sources.append(source)
+        self.namespaces.append(source)
 
     def inner(self, *sources: Source) -> Scope:
         """Return a scope inside this one."""
@@ -174,24 +179,9 @@ class Scope:
 
     def value(self, term: nodes.Term) -> Value:
         """Compile an expression."""
-        start, value = len(self.unit.mentions), self.unit.compile_term(term, self)
-        for mention in self.unit.mentions[start:]:
-            mention.texts.append(value.sql)
+        value = self.unit.compile_term(term, self)
+        self.unit.facts.note_value(term, value)
         return value
-
-    def _mentioned(self, column: Value) -> Value:
-        if self.sets is not None:
-            owners = (
-                one for one in self.sources if any(own.sql == column.sql for own in one.shown(folded(column.name)))
-            )
-            self.unit.mentions += [_Mention(one, column.name, [column.sql]) for one in owners]
-        return column
-
-    def take_mentions(self, start: int = 0) -> list[_Mention]:
-        """Remove and return the mentions of its own columns, from a place in `Unit.mentions` on."""
-        found = self.unit.mentions[start:]
-        self.unit.mentions[start:] = [one for one in found if one.source not in self.sources]
-        return [one for one in found if one.source in self.sources]
 
     def rows(self, query: nodes.Query) -> Rows:
         """Compile a subquery."""
@@ -204,44 +194,97 @@ class Scope:
             yield scope
             scope = scope.outer
 
-    def own_columns(
-        self, table: str, name: str, how: Callable[[Source, str], list[Value]] = Source.shown
-    ) -> list[Value]:
-        """Return what folded names can mean in this scope itself."""
-        if not table and name in self.merged:
-            return [self.merged[name]]
-        return [
-            one
-            for source in self.sources
-            if (source.name == table if table else not source.needs_name)
-            for one in how(source, name)
-        ]
+    def move_into_subquery(self, tree: object) -> None:
+        """Note that compiled terms are put into a subquery, whose rows an aggregate among them must not count."""
+        if self.unit.facts.has(tree, Role.AGGREGATE | Role.WINDOW, self.level):
+            self.lends_results = True
+
+    def refuse_sets(self, tree: object, place: str) -> None:
+        """Raise an error if compiled terms call a function that returns a set."""
+        if self.sets and self.unit.facts.has(tree, Role.SET, self.level):
+            raise unsupported(f"a function that returns a set in {place}", "put it into FROM")
+
+    def row_columns(self) -> list[str]:
+        """Return a column of each source. SQLite computes an expression that names them again for each row."""
+        if self.row_column:
+            self.uses_row_column = True
+            return [self.row_column]
+        columns = [one.columns[0] for one in self.sources if one.columns and not one.needs_name]
+        if self.sources and not columns and self.outer is not None:
+            return self.outer.row_columns()
+        return [one.stored or one.sql for one in columns]
+
+    # -- names --------
+
+    def tables(self) -> list[Source | JoinAlias]:
+        """Return what a qualified name can begin with, in this scope itself."""
+        return [one for namespace in self.namespaces for one in namespace.tables()]
+
+    def own_columns(self, name: str | None) -> list[Visible]:
+        """Return what a folded name without a table can mean in this scope itself, or all such columns."""
+        unqualified = (one for one in self.namespaces if not (isinstance(one, Source) and one.needs_name))
+        return [column for one in unqualified for column in one.shown(name)]
+
+    def table(self, name: str) -> tuple[Scope, Source | JoinAlias] | None:
+        """Return the innermost table with a folded name, which hides all others, and its scope."""
+        return next(((scope, one) for scope in self.chain() for one in scope.tables() if one.name == name), None)
+
+    def _required_table(self, name: str) -> tuple[Scope, Source | JoinAlias]:
+        if (found := self.table(folded(name))) is None:
+            raise sql_error("42P01", f'missing FROM-clause entry for table "{name}"')
+        return found
+
+    def _meanings(self, reference: nodes.Reference) -> Iterator[tuple[Scope, list[Visible]]]:
+        """Yield what a name can mean, in the order of preference."""
+        name = folded(reference.column)
+        if reference.table:
+            scope, table = self._required_table(reference.table)
+            yield scope, table.shown(name)
+            if isinstance(table, Source):
+                yield scope, table.hidden(name)
+            return
+        for scope in self.chain():
+            yield scope, scope.own_columns(name)
+        for scope in self.chain():
+            sources = [one for one in scope.tables() if isinstance(one, Source) and not one.needs_name]
+            yield scope, [column for one in sources for column in one.hidden(name)]
+        if found := self.table(name):
+            scope, table = found
+            is_function = isinstance(table, Source) and not table.qualifier and table.relation is None
+            if not is_function or len(table.columns) > 1:
+                raise sql_error("0A000", f'the whole row "{name}" cannot be a value; name its columns')
+            yield scope, [one._replace(value=one.value._replace(name=reference.column)) for one in table.shown()]
 
     def column(self, reference: nodes.Reference) -> Value:
         """Return what a name refers to."""
-        table, name = folded(reference.table), folded(reference.column)
-        for how in (Source.shown, Source.hidden):
-            for scope in self.chain():
-                if len(found := scope.own_columns(table, name, how)) > 1:
-                    raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
-                if found:
-                    return scope._mentioned(found[0])
-        named = [source for scope in self.chain() for source in scope.sources if source.name == (table or name)]
-        if table and not named:
-            raise sql_error("42P01", f'missing FROM-clause entry for table "{reference.table}"')
-        if named and not table:
-            if named[0].qualifier:
-                raise sql_error("0A000", f'the whole row "{name}" cannot be a value; name its columns')
-            return named[0].shown()[0]._replace(name=reference.column)
-        raise sql_error("42703", f'column {reference.table}{"." * bool(table)}"{reference.column}" does not exist')
+        for owner, found in self._meanings(reference):
+            if len(found) > 1:
+                raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
+            if found:
+                return self.bind(reference, found[0], owner)
+        table = f"{reference.table}." if reference.table else ""
+        raise sql_error("42703", f'column {table}"{reference.column}" does not exist')
 
-    def expanded(self, star: nodes.Star) -> list[Value]:
-        """Return what `*` stands for."""
-        sources = [one for one in self.sources if folded(star.table) in ("", one.name)]
-        if not sources or not all(one.columns for one in sources):
-            raise sql_error("42P01", f"the columns of {star.table}{'.' * bool(star.table)}* are unknown; name them")
-        merged = {} if star.table else self.merged
-        return [
-            *merged.values(),
-            *(self._mentioned(one) for source in sources for one in source.shown() if folded(one.name) not in merged),
-        ]
+    def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
+        """Record that a term stands for a column of this scope, or of one around it."""
+        self.unit.facts.note_mark(term, Mark(Role.COLUMN, owner.level, column.origins))
+        self.unit.facts.note_value(term, column.value)
+        for scope in self.chain():
+            if scope is owner:
+                break
+            scope.outer_qualifiers.update(folded(one.source.qualifier) for one in column.origins)
+        return column.value
+
+    def expanded(self, star: nodes.Star) -> list[Output]:
+        """Return what `*` stands for, with a new term for each column."""
+        tables = [one for one in self.tables() if folded(star.table) in ("", one.name)]
+        if not tables or not all(one.columns for one in tables):
+            spelled = f"{star.table}.*" if star.table else "*"
+            raise sql_error("42P01", f"the columns of {spelled} are unknown; name them")
+        outputs = []
+        for column in tables[0].shown() if star.table else self.own_columns(None):
+            term = nodes.Reference(star.table, column.value.name)
+            if not star.table and len(self.own_columns(folded(term.column))) > 1:
+                term.table = column.origins[0].source.name
+            outputs.append(Output(term, self.bind(term, column, self)))
+        return outputs

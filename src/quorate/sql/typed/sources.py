@@ -2,11 +2,15 @@
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
-from quorate.sql.typed.operands import Value, comparable, unified
+from quorate.sql.typed.facts import Mark, Role
+from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
+from quorate.sql.typed.operands import INTEGERS, Value, comparable, unified
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.scopes import Rows, Scope, Source, computed_once
+from quorate.sql.typed.scopes import Rows, Scope
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
+from quorate.sql.typed.volatility import volatility_of_view
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import INT8, sql_error
 
@@ -32,40 +36,103 @@ def with_names(columns: list[Value], names: list[str]) -> list[Value]:
 
 def compile_origin(origin: nodes.FromItem | nodes.Join, scope: Scope) -> str:
     """Return the text after FROM."""
-    if isinstance(origin, nodes.Join):
-        return _join(origin, scope)
-    if isinstance(origin.origin, nodes.FunctionCall):
-        text, source = _function(origin, origin.origin, scope)
-    elif isinstance(origin.origin, nodes.Query):
-        rows = Scope(scope.unit, scope.outer).rows(origin.origin)
-        text, source = _derived(f"({computed_once(rows.text())})", rows.columns, origin.alias, scope)
-    else:
-        text, source = _table(origin, origin.origin, scope)
-    if origin.column_names:
-        source = Source(source.name, with_names(source.columns, origin.column_names), source.relation, source.qualifier)
-    if any(one.name == source.name for one in scope.sources):
-        raise sql_error("42712", f'table name "{source.name}" specified more than once')
-    scope.sources.append(source)
+    text = _origin(origin, scope, is_hidden=False)
+    _check_names(scope.namespaces)
     return text
 
 
-def _derived(text: str, columns: list[Value], name: str, scope: Scope) -> tuple[str, Source]:
+def _check_names(namespaces: list[Namespace]) -> None:
+    names = [table.name for one in namespaces for table in one.tables()]
+    for name in names:
+        if names.count(name) > 1:
+            raise sql_error("42712", f'table name "{name}" specified more than once')
+
+
+def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
+    """Add one namespace to the scope. It is hidden if it is inside a join that has an alias."""
+    if isinstance(origin, nodes.Join):
+        return _join(origin, scope, is_hidden=is_hidden or bool(origin.alias))
+    if isinstance(origin.origin, nodes.FunctionCall):
+        text, source = _function(origin, origin.origin, scope)
+    elif isinstance(origin.origin, nodes.Query):
+        rows = _subquery(origin, origin.origin, Scope(scope.unit, scope.outer))
+        text, source = _derived(f"({rows.subquery()})", rows.columns, origin.alias, scope, is_hidden=is_hidden)
+    else:
+        text, source = _table(origin, origin.origin, scope, is_hidden=is_hidden)
+    if origin.column_names:
+        source = Source(source.name, with_names(source.columns, origin.column_names), source.relation, source.qualifier)
+    source.item = origin
+    scope.add(source)
+    return text
+
+
+def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope) -> Rows:
+    """Compile the query of an item, or the narrower one that `push_conditions` has put in its place."""
+    rows = scope.rows(scope.unit.subqueries.setdefault(id(item), query))
+    scope.unit.facts.note_mark(item, Mark(rows.volatility))
+    return rows
+
+
+def _namesakes(name: str, scope: Scope) -> list[Source]:
+    """Return the sources that a new one would hide from SQLite, if it had this qualifier."""
+    return [
+        one for outer in scope.chain() for one in outer.sources if folded(name) in (one.name, folded(one.qualifier))
+    ]
+
+
+def _derived(text: str, columns: list[Value], name: str, scope: Scope, *, is_hidden: bool) -> tuple[str, Source]:
+    alias = name
     # All subqueries number their columns alike, so this one would hide those of an outer one with its name.
-    is_taken = any(one.name == folded(name) for outer in scope.chain() for one in outer.sources)
-    alias = name if name and not is_taken else scope.unit.new_alias()
+    if not name or is_hidden or _namesakes(name, scope):
+        alias = scope.unit.new_alias()
     shown = [unified([one], "a subquery")[0].renamed(f"{quoted(alias)}._{at}") for at, one in enumerate(columns)]
     return f"{text} AS {quoted(alias)}", Source(name or alias, shown, qualifier=alias)
 
 
-def _table(item: nodes.FromItem, name: str, scope: Scope) -> tuple[str, Source]:
+def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) -> tuple[str, Source]:
     alias = item.alias or name
     for outer in () if item.schema else scope.chain():
         if folded(name) in outer.common:
-            return _derived(*outer.common[folded(name)], alias, scope)
+            return _derived(*outer.common[folded(name)], alias, scope, is_hidden=is_hidden)
     relation, text = stored_table(item, scope)
-    return f"{text}{f' AS {quoted(alias)}' * bool(item.alias or item.schema)} {item.hint}".rstrip(), Source.of(
-        relation, alias, alias
-    )
+    if relation.query and (rows := _view_with_effects(item, relation, scope)):
+        columns = with_names(rows.columns, [one.name for one in relation.columns.values()])
+        return _derived(f"({rows.subquery()})", columns, alias, scope, is_hidden=is_hidden)
+    qualifier = alias
+    if is_hidden or _would_capture(item, alias, scope):
+        qualifier = scope.unit.new_alias()
+    if item.alias or item.schema or qualifier != alias:
+        text += f" AS {quoted(qualifier)}"
+    return f"{text} {item.hint}".rstrip(), Source.of(relation, alias, qualifier)
+
+
+def _would_capture(item: nodes.FromItem, alias: str, scope: Scope) -> bool:
+    """Return whether SQLite could take a column of an outer source for one of a table that has this alias.
+
+    Usually an inner table hides the same columns in both dialects. That ends where the statement has other names for
+    a table or its columns than SQLite has, and where ON is not to see the table.
+    """
+    for other in _namesakes(alias, scope):
+        if item.column_names or other.name != folded(alias) or (other.item and other.item.column_names):
+            return True
+    return folded(alias) in scope.outer_qualifiers
+
+
+def _view_with_effects(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows | None:
+    """Compile a view as a subquery if it has effects. The query around it decides for which rows they happen."""
+    unit = scope.unit
+    assert unit.relations is not None, "the view was found there"
+    volatility = volatility_of_view(view, unit.relations)
+    unit.facts.note_mark(item, Mark(volatility))
+    if Role.EFFECT not in volatility or unit.is_stored:  # a definition has to follow later changes of the view
+        return None
+    apart = Scope(unit)
+    apart.level = scope.level
+    rows = _subquery(item, Parser(view.query).query(), apart)
+    if len(rows.columns) != len(view.columns):  # its * has got more columns
+        del unit.subqueries[id(item)]
+        return None
+    return rows
 
 
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:
@@ -77,10 +144,11 @@ def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> t
             relation, alias, alias
         )
     if role_of(name) != "set":
-        value = scope.value(call)
-        return f"({Rows([value]).text()}) AS {inner}", Source(
-            alias, [value.renamed(f"{inner}._0")._replace(name=alias)]
-        )
+        text, value = _single_value(call, inner, scope)
+        columns = [value._replace(name=alias)]
+        if item.has_ordinality:
+            columns.append(Value(f"({inner}.key + 1)", INT8, name="ordinality"))
+        return f"{text} AS {inner}", Source(alias, columns)
     if name == "unnest" and len(arguments) > 1:
         sets = [applied(name, [one]) for one in arguments]
         kinds = sets[0].type._replace(name=", ".join(f"{name} {one.type.name}" for one in sets))
@@ -88,29 +156,91 @@ def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> t
     else:
         value = applied(name, arguments)
     columns = [one._replace(name=one.name or alias) for one in set_columns(value, inner)]
+    if name == "unnest" and len(arguments) > 1:
+        columns = [one._replace(collation=own.collation) for one, own in zip(columns, sets, strict=True)]
     columns += [Value(f"({inner}.key + 1)", INT8, name="ordinality")] * item.has_ordinality
+    if scope.unit.facts.has(call, Role.VOLATILE):  # in a join, SQLite would call it for each row of the other side
+        value = value.renamed(f"(SELECT {value.sql})")
     return f"json_each({value.sql}) AS {inner}", Source(alias, columns)
 
 
-def _join(join: nodes.Join, scope: Scope) -> str:
-    start, left = len(scope.sources), compile_origin(join.left, scope)
-    before = Scope(scope.unit, None, scope.sources[start:], dict(scope.merged))
-    middle, right = len(scope.sources), compile_origin(join.right, scope)
-    after = Scope(scope.unit, None, scope.sources[middle:])
-    for source in before.sources * (join.kind in ("right", "full")) + after.sources * (join.kind in ("left", "full")):
-        source.is_optional = True
-    names, merged = join.using, {}
+def _single_value(call: nodes.FunctionCall, alias: str, scope: Scope) -> tuple[str, Value]:
+    """Return a source with the result of a scalar function, and that result. As in a set, its row has the `key` 0."""
+    facts = scope.unit.facts
+    value = scope.value(call)
+    if facts.has(call, Role.COLUMN, scope.level):  # only a table-valued function can use the sources before it
+        if value.type.name not in (*INTEGERS, "bool", "text"):
+            raise unsupported(f"{call.name}() in FROM with columns of other tables", "put it into the select list")
+        return f"json_each(json_array({value.sql}))", value.renamed(f"{alias}.value")._replace(is_nullable=True)
+    text = f"{Rows([value]).text()}, 0 AS key"
+    if facts.has(call, Role.VOLATILE):
+        text = f"WITH {alias} AS MATERIALIZED ({text}) SELECT * FROM {alias}"
+    return f"({text})", value.renamed(f"{alias}._0")
+
+
+def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
+    start = len(scope.sources)
+    left_text = _origin(join.left, scope, is_hidden=is_hidden)
+    middle = len(scope.sources)
+    right_text = _origin(join.right, scope, is_hidden=is_hidden)
+    if join.kind in ("right", "full"):
+        for source in scope.sources[start:middle]:
+            source.is_optional = True
+    if join.kind in ("left", "full"):
+        for source in scope.sources[middle:]:
+            source.is_optional = True
+    left, right = scope.namespaces[-2:]
+    _check_names([left, right])
+    conditions, merged = _using(join, left, right)
+    if join.condition:
+        sides = Scope(scope.unit, scope.outer, scope.sources[start:], outer_qualifiers=scope.outer_qualifiers)
+        sides.namespaces = [left, right]
+        conditions.append(compile_filter(join.condition, sides))
+    joined = Joined(left, right, JoinAlias(folded(join.using_alias), merged))
+    scope.namespaces[-2:] = [_aliased(join, joined) if join.alias else joined]
+    if isinstance(join.right, nodes.Join):
+        right_text = f"({right_text})"
+    text = f"{left_text} {join.kind.upper()} JOIN {right_text}"
+    return f"{text} ON {' AND '.join(conditions)}" if conditions else text
+
+
+def _aliased(join: nodes.Join, joined: Joined) -> JoinAlias:
+    columns = joined.shown()
+    # An outer join that is compiled later may make any of them NULL.
+    values = with_names([one.value._replace(is_nullable=True) for one in columns], join.column_names)
+    return JoinAlias(folded(join.alias), [one._replace(value=own) for one, own in zip(columns, values, strict=True)])
+
+
+def _using(join: nodes.Join, left: Namespace, right: Namespace) -> tuple[list[str], list[Visible]]:
+    """Return the conditions of USING or NATURAL, and the merged columns."""
+    names = [folded(one) for one in join.using]
     if join.is_natural:
-        names = [one.name for one in before.expanded(nodes.Star()) if after.own_columns("", folded(one.name))]
-    conditions = [compile_filter(join.condition, scope)] if join.condition else []
+        names = [name for one in left.shown() if right.shown(name := folded(one.value.name))]
+    conditions = []
+    merged = []
     for name in names:
-        first, second = unified(given := [side.column(nodes.Reference("", name)) for side in (before, after)], "USING")
+        sides = [_common_column(left, name, "left"), _common_column(right, name, "right")]
+        if names.count(name) > 1:
+            raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
+        first, second = unified([one.value for one in sides], "USING")
         conditions.append(" = ".join(comparable([first, second], "=")))
-        either = first.renamed(f"coalesce({first.sql}, {second.sql})")
-        unconverted = second if given[0].type != first.type == given[1].type else first
-        merged[folded(name)] = {"inner": unconverted, "left": first, "right": second, "full": either}[
-            join.kind
-        ]._replace(is_nullable=True)
-    scope.merged = merged | scope.merged | merged
-    right = f"({right})" if isinstance(join.right, nodes.Join) else right
-    return f"{left} {join.kind.upper()} JOIN {right}" + " ON " * bool(conditions) + " AND ".join(conditions)
+        is_only_left_converted = sides[0].value.type != first.type == sides[1].value.type
+        if join.kind == "full":
+            column = Visible(first.renamed(f"coalesce({first.sql}, {second.sql})"), sides[0].origins + sides[1].origins)
+        elif join.kind == "right" or (join.kind == "inner" and is_only_left_converted):
+            column = Visible(second, sides[1].origins)
+        else:
+            column = Visible(first, sides[0].origins)
+        merged.append(column._replace(value=column.value._replace(is_nullable=True)))
+    return conditions, merged
+
+
+def _common_column(side: Namespace, name: str, which: str) -> Visible:
+    found = side.shown(name)
+    if not found and isinstance(side, Source):
+        found = side.hidden(name)
+    if not found:
+        raise sql_error("42703", f'column "{name}" specified in USING clause does not exist in {which} table')
+    if len(found) > 1:
+        raise sql_error("42702", f'common column name "{name}" appears more than once in {which} table')
+    return found[0]

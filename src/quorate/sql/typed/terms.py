@@ -2,18 +2,21 @@
 
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import with_checked_labels
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import Value, coerced, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
-from quorate.sqlvalues import BOOL, DYNAMIC, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
+from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
+from quorate.sqlvalues import BOOL, DYNAMIC, INT8, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
 _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)
@@ -24,14 +27,52 @@ _CHAIN_LENGTH_MAX: Final = 32
 
 def compile_term(term: Term, scope: Scope) -> Value:
     """Compile an expression."""
-    return _COMPILERS[type(term)](term, scope)
+    facts = scope.unit.facts
+    if id(term) in facts.replaced:
+        return facts.replaced[id(term)]
+    compiler = _COMPILERS[type(term)]
+    value = compiler(term, scope)
+    if facts.has_volatile and scope.unit.allows_subqueries and (operands := unsafe_operands(term, scope)):
+        return with_operands_first(term, operands, scope, lambda: compiler(term, scope))
+    return value
 
 
 def compile_filter(term: Term, scope: Scope) -> str:
-    """Compile a condition for which NULL counts as false, so that an index of terms can narrow it."""
+    """Compile a condition for which NULL counts as false, so that an index of terms can narrow it.
+
+    Its volatile parts are tested last, for each row that the other parts accept. Left to itself, SQLite would test
+    them as soon as it has their columns, or compute them once to search an index.
+    """
+    facts = scope.unit.facts
+    text = _indexed_filter(term, scope)
+    roles = Role.RANDOM | Role.EFFECT
+    if not facts.has_for_each_row(term, roles, scope.level):
+        return text
+    conditions = nodes.conjuncts_of(term)
+    stable = [one for one in conditions if not facts.has(one, Role.VOLATILE)]
+    volatile = [one for one in conditions if facts.has(one, Role.VOLATILE)]
+    volatile.sort(key=lambda one: facts.has_for_each_row(one, roles, scope.level))
+    tests = [_truth(one, scope).sql for one in stable + volatile]
+    if not all(facts.has(one, Role.COLUMN, scope.level) for one in volatile):
+        tests += [f"(typeof({column}) <> '')" for column in scope.row_columns()]
+    return _chained("and", [*(_indexed_filter(one, scope) for one in stable), in_turn(tests)])
+
+
+def _indexed_filter(term: Term, scope: Scope) -> str:
     if isinstance(term, Operation) and term.name in ("and", "or"):
-        return _chained(term.name, [compile_filter(one, scope) for one in _merged(term, scope)])
-    return with_term_index(_truth(term, scope), scope)
+        return _chained(term.name, [_indexed_filter(one, scope) for one in _merged(term, scope)])
+    condition = _truth(term, scope)
+    if scope.unit.facts.has(term, Role.VOLATILE):  # a lookup repeats its operands
+        return condition.sql
+    return with_term_index(condition, scope)
+
+
+def row_count(term: Term | None, default: int, scope: Scope) -> str:
+    """Compile the number after LIMIT or OFFSET."""
+    if term is None:
+        return str(default)
+    sql = coerced(scope.inner().value(term), INT8, "assignment", "LIMIT or OFFSET").sql
+    return sql if sql.isdigit() else f"coalesce(pg_row_count({sql}), {default})"
 
 
 def _truth(term: Term, scope: Scope) -> Value:
@@ -96,10 +137,22 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         value = _array(inner.operands, scope, target)
     else:
         value = scope.value(inner)
-    name = (term.name if term.type.element != DYNAMIC else "") or value.name or term.name or target.element.name
+    inner_name = value.name if _has_own_name(inner) else ""
+    name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or target.element.name
     collation = collation or value.collation * (value.collation == "binary" and target.name == TEXT.name)
     result = coerced(value, target, "explicit")._replace(name=name, collation=collation)
     return result if collation == value.collation else with_checked_labels(term, result)
+
+
+def _has_own_name(term: Term) -> bool:
+    """Return whether a term names its column even inside a cast or CASE. A type or the word "case" does not."""
+    if isinstance(term, nodes.Cast | nodes.Collate):
+        return _has_own_name(term.term)
+    if isinstance(term, nodes.Case):
+        return _has_own_name(term.otherwise)
+    if isinstance(term, Operation):
+        return term.name in ("array", "subscript", "array_slice")
+    return isinstance(term, nodes.Reference | nodes.FunctionCall | nodes.Subquery)
 
 
 def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Value:
@@ -135,6 +188,7 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
         subject, *conditions = comparable(
             [scope.value(term.subject), *(scope.value(one) for one, _ in term.branches)], "="
         )
+    scope.refuse_sets(term, "CASE")
     branches = "".join(f" WHEN {condition} THEN {one.sql}" for condition, one in zip(conditions, results, strict=True))
     is_nullable = last.is_nullable or any(one.is_nullable for one in results)
     return Value(
@@ -142,22 +196,38 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
         last.type,
         is_nullable,
         last.collation,
-        name=last.name or "case",
+        name=last.name if _has_own_name(term) else "case",
     )
 
 
 def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
     rows = scope.rows(term.query)
     if term.use == "exists":
+        if rows.volatility:
+            rows = scope.rows(_for_existence(term.query, scope)).wrapped()
         return Value(f"EXISTS ({rows.text()})", BOOL, is_nullable=False, name="exists")
     _check_width(rows.columns, 1)
     (column,) = unified(rows.columns, "a subquery")
     if term.use == "array":
         array = aggregated("array_agg", [column.renamed("_0")])
         return Value(
-            f"(SELECT coalesce({array.sql}, '[]') FROM ({rows.text()}))", array.type, is_nullable=False, name="array"
+            f"(SELECT coalesce({array.sql}, '[]') FROM ({rows.subquery()}))",
+            array.type,
+            is_nullable=False,
+            collation=array.collation,
+            name="array",
         )
     return column.renamed(f"({at_most_one(rows).text()})")._replace(is_nullable=True)
+
+
+def _for_existence(query: nodes.Query, scope: Scope) -> nodes.Query:
+    """Return a compiled query without the clauses that PostgreSQL does not compute for EXISTS."""
+    select = query.body
+    if not isinstance(select, nodes.Select) or select.having or query.offset or query.locking:
+        return query
+    if scope.unit.facts.has([select.items, query.order], Role.AGGREGATE | Role.WINDOW | Role.SET | Role.FOREIGN):
+        return query
+    return replace(query, body=nodes.Select([(nodes.Constant(1), "")], select.origin, where=select.where), order=[])
 
 
 def at_most_one(rows: Rows) -> Rows:
@@ -178,13 +248,21 @@ def _check_width(values: Sequence[object], width: int) -> None:
 
 def _fields(term: Term, scope: Scope) -> list[Value]:
     """Return the values of a row, or a single one."""
-    values = [
-        scope.value(one) for one in (term.operands if isinstance(term, Operation) and term.name == "row" else [term])
-    ]
-    for place, one in enumerate(values):
-        if MARK in one.sql and '"."' in one.sql and any(table.has_expression_index for table in scope.unit.tables):
-            values[place] = one._replace(sql=scope.unit.inlined(one.sql))
+    values = []
+    for field in nodes.fields_of(term):
+        value = scope.value(field)
+        if _may_be_indexed(field, scope):
+            value = value._replace(sql=scope.unit.inlined(value.sql))
+        values.append(value)
     return values
+
+
+def _may_be_indexed(term: Term, scope: Scope) -> bool:
+    """Return whether a compiled term could be the expression of an index."""
+    if _is_given(term) or not any(table.has_expression_index for table in scope.unit.tables):
+        return False
+    facts = scope.unit.facts
+    return any(origin.source.relation for one in facts.find(term, Role.COLUMN) for origin in facts.mark(one).origins)
 
 
 def _compared(rows: Sequence[Sequence[Value]], operator: str) -> list[tuple[str, ...]]:
@@ -222,6 +300,8 @@ def _comparison(term: Operation, scope: Scope) -> Value:
 
 def _membership(term: Operation, scope: Scope) -> Value:
     first, *others = _compared([_fields(one, scope) for one in term.operands], "=")
+    if len(first) > 1:
+        scope.move_into_subquery(term.operands[1:])
     items = ", ".join(map(_row, others))
     return Value(
         f"({_row(first)} IN ({f'SELECT * FROM (VALUES {items})' if len(first) > 1 and items else items}))", BOOL
@@ -244,29 +324,66 @@ def _listed_constants(array: Term) -> list[Term]:
 
 def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
-    is_membership = term.operator == ("<>" if term.is_all else "=")
+    is_membership = term.is_membership
     if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
         found = _membership(Operation("in", [term.left, *items]), scope)
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
         rows = scope.rows(term.right.query)
-        rows = rows.plain() if is_membership else rows.wrapped()
+        rows = rows.plain() if is_membership else _kept(rows, scope)
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()
         if array.type == UNKNOWN:
             array = coerced(array, (TEXT if left[0].type in (UNKNOWN, DYNAMIC) else SqlType(left[0].type.name)).array)
+        scope.move_into_subquery(term.right)
         elements = applied("unnest", [array])
         rows = Rows(set_columns(elements, alias), after=f" FROM json_each((SELECT {elements.sql})) AS {alias}")
     if is_membership:
         first, second = _compared([left, rows.columns], "=")
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
     else:
-        _check_width([*left, *rows.columns], 2)
-        test, decisive = _binary(term.operator, [*left, *rows.columns]).sql, int(not term.is_all)
+        scope.move_into_subquery(term.left)
+        test = _test_of_each(term.operator, left, rows.columns)
+        decisive = 0 if term.is_all else 1
         weight = f"max(coalesce(2 * (_0 = {decisive}), 1))"
         outcome = f"CASE {weight} WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
         sql = f"(SELECT {outcome} FROM ({rows.text([test])}))"
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
+
+
+def _kept(rows: Rows, scope: Scope) -> Rows:
+    """Return a plain query that has the same rows for each value that is compared with them."""
+    if not rows.volatility:
+        return rows.wrapped()
+    if Role.EFFECT in rows.volatility and not rows.has_one_row:  # PostgreSQL stops at the row that decides
+        raise unsupported("a function with effects in the subquery of ANY or ALL", "compare with ARRAY(subquery)")
+    alias = scope.unit.new_alias()
+    return rows.wrapped()._replace(
+        before=f"WITH {alias} AS MATERIALIZED ({rows.text()}) SELECT ", after=f" FROM {alias}"
+    )
+
+
+def _test_of_each(operator: str, left: list[Value], right: list[Value]) -> str:
+    if operator in _COMPARISONS:
+        first, second = _compared([left, right], operator)
+        return f"({_row(first)} {operator.upper()} {_row(second)})"
+    _check_width([*left, *right], 2)
+    test = _binary(operator, [*left, *right])
+    if test.type not in (BOOL, DYNAMIC):
+        raise sql_error(
+            "42809", f"ANY and ALL need an operator that returns boolean, but {operator} returns {test.type}"
+        )
+    return test.sql
+
+
+def _connected(term: Operation, scope: Scope) -> Value:
+    """Compile AND or OR. PostgreSQL looks at its constants before it computes anything."""
+    operands = _merged(term, scope)
+    texts = [_truth(one, scope).sql for one in operands]
+    if not scope.unit.facts.has(operands, Role.EFFECT):
+        return Value(_chained(term.name, texts), BOOL)
+    constants = [text for one, text in zip(operands, texts, strict=True) if _is_given(one)]
+    return Value(short_circuit(term.name, constants + texts), BOOL)
 
 
 def _operation(term: Operation, scope: Scope) -> Value:
@@ -274,7 +391,7 @@ def _operation(term: Operation, scope: Scope) -> Value:
     if name in _COMPARISONS:
         return _comparison(term, scope)
     if name in ("and", "or"):
-        return Value(_chained(name, [_truth(one, scope).sql for one in _merged(term, scope)]), BOOL)
+        return _connected(term, scope)
     if name in ("is null", "is not null"):
         tests = [f"({one.stored or one.sql} {name.upper()})" for one in _fields(operands[0], scope)]
         return Value(_chained("and", tests), BOOL, is_nullable=False)

@@ -136,6 +136,7 @@ class Catalog:
                 ),
                 key=tuple(map(folded, table.primary_key)),
                 is_typed=table.is_typed,
+                query=table.query if table.is_typed else "",
             )
         return self._relations.get(name)
 

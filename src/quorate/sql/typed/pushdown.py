@@ -1,0 +1,76 @@
+"""Moves conditions into the subqueries and views of FROM that have effects, as PostgreSQL does.
+
+In `SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM job) AS tried WHERE id = 7`, only one lock is taken. SQLite
+is kept from looking into such a subquery, so the compiler adds the condition to a copy of its tree.
+"""
+
+from copy import deepcopy
+from dataclasses import replace
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role, walk
+from quorate.sql.typed.scopes import Scope
+
+
+def push_conditions(where: nodes.Term | None, scope: Scope) -> bool:
+    """Put narrower queries into `Unit.subqueries`. Return whether there are any, so that FROM is compiled again."""
+    unit = scope.unit
+    if where is None or Role.EFFECT not in unit.facts.roles:
+        return False
+    is_changed = False
+    for source in scope.sources:
+        query = unit.subqueries.get(id(source.item))
+        if query is None or source.is_optional or not unit.facts.has(query, Role.EFFECT):
+            continue
+        conditions = []
+        for condition in nodes.conjuncts_of(where):
+            columns = unit.facts.find(condition, Role.COLUMN)
+            used = {origin.source for one in columns for origin in unit.facts.mark(one).origins}
+            has_subquery = any(isinstance(one, nodes.Subquery) for one in walk(condition))
+            if used == {source} and not has_subquery and not unit.facts.has(condition, Role.VOLATILE):
+                conditions.append(condition)
+        if conditions:
+            unit.subqueries[id(source.item)] = _narrowed(query, conditions, scope)
+            is_changed = True
+    return is_changed
+
+
+def _narrowed(query: nodes.Query, conditions: list[nodes.Term], scope: Scope) -> nodes.Query:
+    body = query.body
+    if query.limit or query.offset or isinstance(body, nodes.ValueRows):
+        return query
+    if isinstance(body, nodes.Compound):
+        if body.operator == "except":
+            return query
+        return replace(query, body=replace(body, parts=[_narrowed(one, conditions, scope) for one in body.parts]))
+    facts = scope.unit.facts
+    if body.distinct_on or facts.has([body.items, query.order], Role.WINDOW):
+        return query
+    moved = [inner for one in conditions if (inner := _inside(one, body, scope))]
+    if not moved:
+        return query
+    if body.group or body.having or facts.has(body.items, Role.AGGREGATE, scope.level + 1):
+        return replace(query, body=replace(body, having=_all_of(body.having, moved)))
+    if facts.has(body.items, Role.AGGREGATE | Role.FOREIGN):
+        return query
+    return replace(query, body=replace(body, where=_all_of(body.where, moved)))
+
+
+def _all_of(condition: nodes.Term | None, others: list[nodes.Term]) -> nodes.Term:
+    return nodes.Operation("and", others if condition is None else [condition, *others])
+
+
+def _inside(condition: nodes.Term, select: nodes.Select, scope: Scope) -> nodes.Term | None:
+    """Return a condition on the result of a SELECT in terms of its sources, if that means the same."""
+    facts = scope.unit.facts
+    copies: dict[int, object] = {}
+    for column in facts.find(condition, Role.COLUMN):
+        place = facts.mark(column).origins[0].place
+        assert place is not None, "a subquery has no hidden columns"
+        output = scope.unit.outputs[id(select)][place]
+        seen = facts.value(column)
+        is_alike = (output.value.type, output.value.collation) == (seen.type, seen.collation)
+        if not is_alike or facts.has(output.term, Role.VOLATILE | Role.SET):
+            return None
+        copies[id(column)] = deepcopy(output.term)
+    return deepcopy(condition, copies)

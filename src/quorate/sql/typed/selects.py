@@ -1,0 +1,223 @@
+"""Compiles one SELECT with its ORDER BY. Nearly all become one SELECT of SQLite; the others need `Stages`."""
+
+from contextlib import closing
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.grouping import check_distinct, check_distinct_on, check_grouped
+from quorate.sql.typed.operands import Value
+from quorate.sql.typed.pushdown import push_conditions
+from quorate.sql.typed.scopes import ONLY_ROW, UNLIMITED, Output, Rows, Scope
+from quorate.sql.typed.sorting import QueryKey, compile_key, first_of_each, sorted_rows
+from quorate.sql.typed.sources import compile_origin
+from quorate.sql.typed.stages import Stages, from_clause
+from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.terms import compile_filter, row_count
+from quorate.sqlvalues import INT8, sql_error
+
+
+def compile_outputs(items: nodes.Items, scope: Scope) -> list[Output]:
+    """Compile the columns of a result."""
+    outputs = []
+    for term, alias in items:
+        if isinstance(term, nodes.Star):
+            outputs += scope.expanded(term)
+            continue
+        value = scope.value(term)
+        if alias or not value.name:
+            value = value._replace(name=alias or "?column?")
+        outputs.append(Output(term, value))
+    return outputs
+
+
+def compile_select(select: nodes.Select, query: nodes.Query, outer: Scope) -> Rows:
+    """Compile the body of a query, and its ORDER BY."""
+    clauses = _Clauses(select, query, outer.inner())
+    if push_conditions(select.where, clauses.scope):
+        clauses = _Clauses(select, query, outer.inner())
+    clauses.check()
+    outer.unit.outputs[id(select)] = clauses.outputs
+    has_one_row = not (select.origin or select.group) or (clauses.is_grouped and not select.group)
+    has_one_row = has_one_row and not clauses.scope.sets
+    rows = clauses.in_stages() if clauses.needs_stages() else clauses.at_once()
+    return rows._replace(has_one_row=has_one_row and not select.distinct_on)
+
+
+def _terms(columns: list[QueryKey] | list[Output]) -> list[nodes.Term]:
+    return [one.term for one in columns]
+
+
+class _Clauses:
+    """The compiled clauses of a SELECT, and the two ways to put them together."""
+
+    def __init__(self, select: nodes.Select, query: nodes.Query, scope: Scope) -> None:
+        self.select = select
+        self.query = query
+        self.scope = scope
+        self.facts = scope.unit.facts
+        self.origin = ""
+        if select.origin:
+            self.origin = compile_origin(select.origin, scope)
+        else:
+            scope.row_column = f"{ONLY_ROW}._0"
+        self.where = f" WHERE {compile_filter(select.where, scope)}" if select.where else ""
+        scope.windows = select.windows
+        scope.sets = {}
+        self.outputs = compile_outputs(select.items, scope)
+        self.selects_aggregate = scope.has_aggregate
+        keys = [one for term in select.group for one in nodes.fields_of(term)]
+        self.group = [compile_key(one, self.outputs, scope, prefers_input=True) for one in keys]
+        self.having = self._having("HAVING")
+        self.order = [compile_key(one.term, self.outputs, scope) for one in query.order]
+        self.distinct = [compile_key(one, self.outputs, scope) for one in select.distinct_on]
+        if scope.uses_row_column:
+            self.origin = f"(SELECT 1 AS _0) AS {ONLY_ROW}"
+        self.is_grouped = bool(self.group or self.having or scope.has_aggregate)
+        # The terms that are computed last, and all that are computed after GROUP BY.
+        self.results = _terms(self.outputs) + _terms(self.order + self.distinct)
+        self.after_grouping = [self.results, select.having, select.windows]
+
+    def _having(self, keyword: str) -> str:
+        if self.select.having is None:
+            return ""
+        return f" {keyword} {self.scope.value(nodes.Operation('and', [self.select.having])).sql}"
+
+    def _own(self, tree: object, roles: Role) -> list[nodes.FunctionCall]:
+        return self.facts.find(tree, roles, self.scope.level)
+
+    def _volatile(self, terms: list[nodes.Term]) -> list[nodes.Term]:
+        return [one for one in terms if self.facts.has(one, Role.VOLATILE)]
+
+    def check(self) -> None:
+        """Refuse what PostgreSQL refuses, and SQLite would answer."""
+        select = self.select
+        if self._own(_terms(self.group), Role.AGGREGATE):
+            raise sql_error("42803", "aggregate functions are not allowed in GROUP BY")
+        if self._own([_terms(self.group), select.having], Role.WINDOW):
+            raise sql_error("42P20", "window functions are not allowed in GROUP BY or HAVING")
+        self.scope.refuse_sets(select.having, "HAVING")
+        if self.query.locking and (self.is_grouped or self.scope.has_window or select.is_distinct or self.distinct):
+            raise unsupported("FOR UPDATE with DISTINCT, GROUP BY, UNION, aggregates or window functions")
+        check_distinct_on(_terms(self.distinct), _terms(self.order), self.facts)
+        if not all(one.is_typed for one in self.scope.unit.tables):  # programs with SQLite's tables rely on its rules
+            return
+        if select.is_distinct:
+            check_distinct(_terms(self.outputs), _terms(self.order), self.facts)
+        if self.is_grouped:
+            check_grouped(self.after_grouping, _terms(self.group), self.scope)
+
+    # -- in one SELECT --------
+
+    def at_once(self) -> Rows:
+        """Return one SELECT with all clauses."""
+        columns = [one.value for one in self.outputs]
+        after = from_clause(self.origin, self.scope) + self.where + _group_by(self.group) + self.having
+        rows = Rows(columns, after=after, is_plain=not any(one.position for one in self.group))
+        if self.is_grouped and not (self.group or self.selects_aggregate):
+            rows = _as_one_group(self._distinct(rows)).wrapped()
+            return rows._replace(columns=rows.columns[:-1])
+        return self._sorted(self._distinct(rows), self.order, self.distinct)
+
+    def _distinct(self, rows: Rows) -> Rows:
+        if self.select.is_distinct:
+            return rows._replace(before="SELECT DISTINCT ", is_plain=False)
+        return rows
+
+    def _sorted(self, rows: Rows, order: list[QueryKey], distinct: list[QueryKey]) -> Rows:
+        if distinct:
+            return first_of_each(rows, distinct, order, self.query.order)
+        return sorted_rows(rows, order, self.query.order)
+
+    # -- in stages --------
+
+    def needs_stages(self) -> bool:
+        """Return whether one SELECT of SQLite would compute something at the wrong time, or too often."""
+        scope = self.scope
+        is_merged = self.is_grouped or scope.has_window or bool(self.distinct)
+        if scope.lends_results or (scope.sets and is_merged):
+            return True
+        if not self.facts.has([self.after_grouping, _terms(self.group)], Role.VOLATILE):
+            return False
+        if is_merged or self.select.is_distinct:
+            return True
+        sorted_positions = {one.position for one in self.order}
+        unsorted = [one.term for at, one in enumerate(self.outputs, 1) if at not in sorted_positions]
+        return bool(self.order or self.query.offset) and self.facts.has(unsorted, Role.EFFECT | Role.READING)
+
+    def in_stages(self) -> Rows:
+        """Return nested queries: for the groups, the windows, the keys, the order, and the rest of the select list."""
+        everything = [self.after_grouping, _terms(self.group)]
+        keys = _terms(self.order + self.distinct)
+        has_effects = self.facts.has(self.results, Role.EFFECT)
+        with closing(Stages(self.scope, self.origin, self.where, everything)) as stages:
+            stages.share(_terms(self.group), everything)
+            if not self.select.is_distinct:
+                stages.share(keys, self.results)
+            if self.is_grouped:
+                self._add_groups(stages, everything)
+            stages.compute(self._own(self.results, Role.WINDOW), self.results)
+            # Without a sort that they could follow, all columns are computed before duplicates are removed.
+            if self.select.is_distinct or (self.distinct and not self.order):
+                keys = self.results
+            if self.query.locking and (self._volatile(keys) or self._own(self.results, Role.SET)):
+                raise unsupported("FOR UPDATE with these volatile functions", "lock the rows in a subquery")
+            if self._own(keys, Role.SET):
+                stages.compute(self._own(self.results, Role.SET), self.results)
+            stages.compute(self._volatile(keys), self.results)
+            outputs = _terms(self.outputs)
+            early = [one for one in outputs if not (self._volatile([one]) or self._own(one, Role.SET))]
+            if len(early) < len(outputs) and (self.order or self.query.locking):
+                stages.end(self._sorted_again(stages.begin(early, outputs)), self._needed_rows())
+                return stages.rows(self._columns_again())._replace(is_locked=True)
+            rows = self._distinct(stages.rows(self._columns_again()))
+            if self.select.is_distinct and has_effects and not self.order:  # so that LIMIT does not stop it early
+                return rows._replace(after=rows.after + " ORDER BY 1", is_part=False)
+            return self._sorted_again(rows)
+
+    def _add_groups(self, stages: Stages, everything: object) -> None:
+        if self._own(_terms(self.group), Role.SET):
+            stages.compute(self._own(everything, Role.SET), everything)
+        aggregates = self._own(self.after_grouping, Role.AGGREGATE)
+        arguments = [one for call in aggregates if call.condition is None for one in call.arguments]
+        stages.compute(self._volatile(_terms(self.group) + arguments), everything)
+        for call in self._own(self.after_grouping, Role.FOREIGN):
+            if not self._own(call, Role.AGGREGATE | Role.WINDOW | Role.SET):
+                aggregates.append(call)
+        rows = stages.begin(aggregates, self.after_grouping)
+        if self.group:
+            stages.end(rows._replace(after=rows.after + _group_by(self._keys_again(self.group))))
+        else:
+            stages.end(_as_one_group(rows))
+        stages.where = self._having("WHERE")
+
+    def _columns_again(self) -> list[Value]:
+        return [self.scope.value(one.term)._replace(name=one.value.name) for one in self.outputs]
+
+    def _keys_again(self, keys: list[QueryKey]) -> list[QueryKey]:
+        return [QueryKey(one.term, self.scope.value(one.term)) for one in keys]
+
+    def _sorted_again(self, rows: Rows) -> Rows:
+        return self._sorted(rows, self._keys_again(self.order), self._keys_again(self.distinct))
+
+    def _needed_rows(self) -> str:
+        """Return the clauses by which the sort keeps and locks only the rows that LIMIT and OFFSET will read."""
+        query = self.query
+        if query.limit is None or self._own(self.results, Role.SET):
+            return UNLIMITED + query.locking
+        limit = row_count(query.limit, -1, self.scope)
+        offset = row_count(query.offset, 0, self.scope)
+        if not self.facts.has([query.limit, query.offset], Role.VOLATILE):
+            total = f"CAST(nullif({limit}, -1) + {offset} AS INTEGER)"
+            return f" LIMIT coalesce({total}, -1) OFFSET 0{query.locking}"
+        if query.locking:
+            raise unsupported("FOR UPDATE with these volatile functions", "lock the rows in a subquery")
+        return UNLIMITED
+
+
+def _group_by(keys: list[QueryKey]) -> str:
+    return " GROUP BY " + ", ".join(one.text for one in keys) if keys else ""
+
+
+def _as_one_group(rows: Rows) -> Rows:
+    """Without GROUP BY, SQLite merges the rows only for an aggregate in the select list."""
+    return rows._replace(columns=[*rows.columns, Value("count(*)", INT8)])

@@ -1,0 +1,74 @@
+"""Compiles the keys of ORDER BY, GROUP BY and DISTINCT ON."""
+
+from typing import NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.operands import Value, sort_key
+from quorate.sql.typed.scopes import Output, Rows, Scope
+from quorate.sqlcore import folded
+from quorate.sqlvalues import sql_error
+
+
+class QueryKey(NamedTuple):
+    """What a query sorts or groups by. The position of a column is used where there is one, to compute it once."""
+
+    term: nodes.Term
+    value: Value
+    position: int = 0
+
+    @property
+    def text(self) -> str:
+        """Its text in ORDER BY or GROUP BY."""
+        return str(self.position) if self.position and not self.value.is_stored_in_order else self.value.ordered
+
+
+def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefers_input: bool = False) -> QueryKey:
+    """Compile a key. A number or a bare name can mean a column of the result."""
+    facts = scope.unit.facts
+    columns = [QueryKey(one.term, one.value, at) for at, one in enumerate(outputs, 1)]
+    if isinstance(term, nodes.Constant) and type(position := term.value) is int:
+        if not 1 <= position <= len(columns):
+            raise sql_error("42P10", f"position {position} of ORDER BY or GROUP BY is not in select list")
+        return columns[position - 1]
+    if (
+        isinstance(term, nodes.Reference)
+        and not term.table
+        and not (prefers_input and scope.own_columns(folded(term.column)))
+    ):
+        for spelled in (str, folded):
+            if found := [one for one in columns if spelled(one.value.name) == spelled(term.column)]:
+                if not all(facts.is_same(one.term, found[0].term) for one in found):
+                    raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
+                return found[0]
+    value = scope.value(term)
+    is_volatile = facts.has(term, Role.VOLATILE)
+    for one in columns:
+        is_same = facts.is_same(one.term, term) if is_volatile else one.value.sql == value.sql
+        if is_same and one.value.collation == value.collation and not value.stored:
+            return QueryKey(one.term if is_volatile else term, value, one.position)
+    return QueryKey(term, value)
+
+
+def sorted_rows(rows: Rows, keys: list[QueryKey], order: list[nodes.SortKey]) -> Rows:
+    """Add ORDER BY."""
+    if not keys:
+        return rows
+    items = ", ".join(sort_key(one.text, one.value, how) for one, how in zip(keys, order, strict=True))
+    is_plain = rows.is_plain and not any(one.position for one in keys)
+    return rows._replace(after=f"{rows.after} ORDER BY {items}", is_plain=is_plain)
+
+
+def first_of_each(rows: Rows, distinct: list[QueryKey], keys: list[QueryKey], order: list[nodes.SortKey]) -> Rows:
+    """Compile DISTINCT ON. Like PostgreSQL, it also sorts by the expressions that ORDER BY leaves out."""
+    width = len(rows.columns)
+    inner = rows._replace(columns=[*rows.columns, *(one.value for one in keys + distinct)]).wrapped()
+    ascending = nodes.SortKey(nodes.Star(), is_descending=False, has_nulls_first=False)
+    pairs = zip(inner.columns[width:], order + [ascending] * len(distinct), strict=True)
+    by = " ORDER BY " + ", ".join(sort_key(one.ordered, one, how) for one, how in pairs)
+    rank = f"row_number() OVER (PARTITION BY {', '.join(one.ordered for one in inner.columns[-len(distinct) :])}{by})"
+    return Rows(
+        inner.columns[:width],
+        after=f" FROM (SELECT *, {rank} AS _rank{inner.after}) WHERE _rank = 1{by}",
+        is_part=False,
+    )

@@ -1,0 +1,88 @@
+"""Makes SQLite call the volatile functions in an expression as often as PostgreSQL does."""
+
+import contextlib
+import sqlite3
+from collections.abc import Callable
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role, volatility_of, walk
+from quorate.sql.typed.operands import Value
+from quorate.sql.typed.overlaps import overlap_of
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.relations import Relation, Relations
+from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope
+from quorate.sqlcore import folded
+
+
+def volatility_of_view(view: Relation, relations: Relations) -> Role:
+    """Return the roles of the volatile functions in a view, and in the views that it names."""
+    roles = Role.NONE
+    waiting = [view]
+    seen = {folded(view.name)}
+    while waiting:
+        # The compiled text of a view keeps working if only the release that defined it can parse its source.
+        with contextlib.suppress(sqlite3.ProgrammingError, sqlite3.NotSupportedError):
+            for node in walk(Parser(waiting.pop().query).query()):
+                match node:
+                    case nodes.FunctionCall(name):
+                        roles |= volatility_of(folded(name))
+                    case nodes.FromItem(str(name)) if folded(name) not in seen:
+                        seen.add(folded(name))
+                        if (inner := relations.relation(folded(name))) and inner.query:
+                            waiting.append(inner)
+    return roles
+
+
+def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:
+    """Return the volatile operands of a compiled term that SQLite would not compute exactly once with it."""
+    facts = scope.unit.facts
+    operands: list[nodes.Term] = []
+    match term:
+        case nodes.FunctionCall(name, arguments) if folded(name) in ("greatest", "least"):
+            operands = arguments
+        case nodes.Quantified(_, left, nodes.Subquery(_, "value")):
+            if not term.is_membership:
+                operands = nodes.fields_of(left)
+        case nodes.Quantified(_, left, array):
+            operands = [*nodes.fields_of(left), array]
+        case nodes.Operation("in", [_, *items]):
+            fields = [one for item in items for one in nodes.fields_of(item)]
+            operands = [one for one in fields if facts.has_for_each_row(one, Role.RANDOM | Role.EFFECT, scope.level)]
+        case nodes.Operation("&&", [nodes.FunctionCall() as first, nodes.FunctionCall() as second]):
+            if overlap_of(term.operands):
+                operands = first.arguments + second.arguments
+    return [one for one in operands if facts.has(one, Role.VOLATILE)]
+
+
+def with_operands_first(
+    term: nodes.Term, operands: list[nodes.Term], scope: Scope, compile_rest: Callable[[], Value]
+) -> Value:
+    """Return a subquery that computes some operands of a term, and then the term from their results."""
+    facts = scope.unit.facts
+    alias = scope.unit.new_alias()
+    values = [facts.value(one) for one in operands]
+    scope.move_into_subquery(term)
+    for place, (operand, value) in enumerate(zip(operands, values, strict=True)):
+        facts.replaced[id(operand)] = value.renamed(f"{alias}._{place}")
+    result = compile_rest()
+    for operand in operands:
+        del facts.replaced[id(operand)]
+    # SQLite runs a subquery only once for the whole statement, unless it names a column from outside.
+    inner = Rows(values).text([one.sql for one in values] + scope.row_columns()[:1])
+    return result.renamed(f"(SELECT {result.sql} FROM ({inner}{UNLIMITED}) AS {alias})")
+
+
+def short_circuit(word: str, texts: list[str]) -> str:
+    """Return AND or OR that stops at the operand which decides it. Outside of a condition, SQLite computes all."""
+    decisive, neutral = (0, 1) if word == "and" else (1, 0)
+    result = texts[0]
+    for text in texts[1:]:
+        cases = f"WHEN {decisive} THEN {decisive} WHEN {neutral} THEN NOT NOT {text} ELSE NULL {word.upper()} {text}"
+        result = f"(CASE NOT NOT {result} {cases} END)"
+    return result
+
+
+def in_turn(conditions: list[str]) -> str:
+    """Return a filter that tests each condition only if those before it hold. The planner cannot take it apart."""
+    refusals = "".join(f" WHEN {one} IS NOT TRUE THEN 0" for one in conditions)
+    return f"(CASE{refusals} ELSE 1 END)"
