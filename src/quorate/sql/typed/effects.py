@@ -15,10 +15,10 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.tree_search import parts_of
-from quorate.sqlcore import ROWID_NAMES, SchemaEntry, Tokens, folded
+from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
 
 
 class _Event(NamedTuple):
@@ -150,8 +150,7 @@ def _named_tables(part: object) -> set[str]:
 
 def _tables_in(entry: SchemaEntry, catalog: Catalog) -> set[str]:
     """Return the tables and views that a view or a trigger names."""
-    tokens = Tokens(entry.sql)
-    names = catalog.by_name.keys() & map(tokens.name, range(len(tokens)))
+    names = catalog.by_name.keys() & names_in(entry)
     return {name for name in names if catalog.by_name[name].kind != "index"}
 
 

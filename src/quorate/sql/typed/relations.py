@@ -1,6 +1,6 @@
 """What the compiler of statements knows about tables and views."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.sqlvalues import SqlType
@@ -45,8 +45,8 @@ class TermIndex(NamedTuple):
     """A table with the columns `term` and `row`, which triggers keep current. It stands for a GIN or GiST index."""
 
     table: str
-    # As `compile_expression` returns it.
-    expression: str
+    # Returns the indexed expression, compiled for the name that SQLite has for the table in a statement.
+    expression_for: Callable[[str], str]
     # One of "tsvector", "trigram", "array" and "jsonb".
     kind: str
 

@@ -1,12 +1,13 @@
 """Makes a condition use an index that SQLite would not find for it. The condition itself still decides."""
 
+from collections.abc import Container
 from typing import Final
 
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import TermIndex
-from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.scopes import Scope, Source, computed_once
 from quorate.sql.typed.syntax import literal
-from quorate.sqlcore import quoted
+from quorate.sqlcore import Tokens, quoted
 from quorate.sqlvalues import SIGNATURES, statements
 
 # The operators that each kind serves when the indexed value is on their left, each with the one for the other order.
@@ -23,11 +24,25 @@ def with_term_index(condition: Value, scope: Scope) -> str:
     if ranged := _with_prefix_range(condition, scope):
         return ranged
     for source in scope.sources if condition.call else ():
-        prefix = quoted(source.qualifier) + "."
         for index in source.relation.term_indexes if source.relation else ():
-            if rows := _candidates(condition, index, prefix, scope):
-                return f"({prefix}_rowid_ IN ({rows}) AND {condition.sql})"
+            if lookup := _lookup(condition, index, source, scope):
+                return f"({lookup} AND {condition.sql})"
     return condition.sql
+
+
+def without_lookups(definition: str, tables: Container[str]) -> str:
+    """Return a stored view or trigger with true in place of its lookups in some tables of terms.
+
+    Compiling its source again would not do, because a `*` in it may stand for more columns by now.
+    """
+    tokens = Tokens(definition)
+    for opening, closing in tokens.closing.items():
+        is_lookup = tokens.has(opening - 3, '. _rowid_ in ( select "row" from json_each ( pg_term_ranges')
+        if is_lookup and tokens.name(tokens.find(("join",), opening + 1) + 1) in tables:
+            start = opening - 4
+            if tokens.texts[start]:  # otherwise it was inside another lookup
+                tokens.texts[start : closing + 1] = [" 1", *[""] * (closing - start)]
+    return tokens.text()
 
 
 def _has_prefix(pattern: str) -> bool:
@@ -46,7 +61,9 @@ def _with_prefix_range(condition: Value, scope: Scope) -> str:
     return ""
 
 
-def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -> str:
+def _lookup(condition: Value, index: TermIndex, source: Source, scope: Scope) -> str:
+    """Return a test that every row passes for which the condition is true, or the empty text."""
+    prefix = quoted(source.qualifier) + "."
     assert condition.call is not None, "the caller has checked it"
     form, operands = condition.call
     if len(operands) == 3:  # LIKE with ESCAPE. A wildcard in place of that character only finds more rows.
@@ -54,8 +71,14 @@ def _candidates(condition: Value, index: TermIndex, prefix: str, scope: Scope) -
     for operator, swapped in _OPERATORS[index.kind].items() if len(operands) == 2 else ():
         for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
             is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
-            if is_usable and scope.unit.inlined(indexed.sql.replace(prefix, "")) == index.expression:
+            if computed_once(query.sql) != query.sql:  # the lookup and the condition would get different values
+                continue
+            if is_usable and scope.unit.inlined(indexed.sql) == index.expression_for(source.qualifier):
                 ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql}))"
                 within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
-                return f'SELECT "row" FROM {ranges} AS quorate_range CROSS JOIN {quoted(index.table)} ON {within}'
+                rows = f'SELECT "row" FROM {ranges} AS quorate_range CROSS JOIN {quoted(index.table)} ON {within}'
+                if source.is_optional and not indexed.stored:
+                    # An expression such as coalesce() may have a value for the row that an outer join adds.
+                    return f"({prefix}_rowid_ IN ({rows}) OR {prefix}_rowid_ IS NULL)"
+                return f"{prefix}_rowid_ IN ({rows})"
     return ""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import old_type, relation_of
-from quorate.sql.typed.schema.index_texts import HELPER, NULLS_PREFIX, null_target, term_indexes
+from quorate.sql.typed.schema.index_texts import HELPER, NULLS_PREFIX, complete_term_indexes, null_target
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
     ConstraintDefinition,
@@ -124,7 +124,7 @@ class Catalog:
             doubled = (one for one in table.all_indexes if folded(NULLS_PREFIX + one.name) in self.by_name)
             nulls = {one.name: null_target(one, bare) for one in doubled}
             self._relations[name] = bare._replace(
-                term_indexes=tuple(one for index in table.indexes for _, one in term_indexes(index, bare)),
+                term_indexes=complete_term_indexes(table.indexes, bare, self.attached(name, "trigger")),
                 has_expression_index=any(
                     one.condition or len(one.columns) < len(one.parts) for one in table.all_indexes
                 ),

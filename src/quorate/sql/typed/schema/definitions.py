@@ -29,8 +29,12 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     runners = {"create": _create, "alter": _alter, "drop": _drop, "truncate": tables.truncate}
     runners |= {"comment on": _comment, "set constraints": _set_constraints}
     runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
-    runners[parser.expect(*runners)](Editor(site, text), parser)
+    editor = Editor(site, text)
+    verb = parser.expect(*runners)
+    runners[verb](editor, parser)
     parser.expect_end()
+    if verb in ("create", "alter") and editor.tx.writes_pages:  # it may have compiled a view or a trigger
+        indexes.remove_lookups_from_triggers(editor)
 
 
 def _refusal(parser: DefinitionParser) -> Exception:

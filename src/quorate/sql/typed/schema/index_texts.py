@@ -6,7 +6,8 @@ EXCLUDE and DEFERRABLE  triggers; see `sqlcore/exclusions.py`
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache, partial
 from typing import Final
 
 from quorate.sql.typed import nodes
@@ -17,18 +18,25 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
 from quorate.sql.typed.schema.texts import mentioned, noted
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, folded, quoted
+from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 
 NULLS_PREFIX: Final = "quorate_nulls_"
 HELPER: Final = re.compile(r"quorate_(?:nulls|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)
 """The name of a table, index or trigger that belongs to an index."""
 WRONG_BOUNDS: Final = "range lower bound must be less than or equal to range upper bound"
+_STORED_ROW: Final = "quorate_stored"
 _CLASSES: Final = re.compile(
     r"(?:(?:gin|gist)_trgm|(?:text|varchar|bpchar)(?:_pattern)?|jsonb(?:_path)?|array|tsvector|range|inet"
     r"|(?:gist_)?(?:int[248]|float[48]|numeric|bool|date|time|timestamp|timestamptz|interval|uuid|bytea|text|enum)"
     r"(?:_minmax|_minmax_multi|_bloom)?)_ops"
 )
+
+
+def names_in(entry: SchemaEntry) -> list[str]:
+    """Return the folded words of a stored definition, without their quotes."""
+    tokens = Tokens(entry.sql)
+    return [tokens.name(place) for place in range(len(tokens))]
 
 
 def condition_sql(text: str, relation: Relation, row: str = "") -> str:
@@ -48,7 +56,34 @@ def term_indexes(index: IndexDefinition, relation: Relation) -> Iterator[tuple[I
         if kind == "trigram" and value.type.name not in ("text", "bpchar"):
             raise sql_error("42804", f'operator class "{part.operator_class}" does not accept the type {value.type}')
         if kind in ("tsvector", "trigram", "array", "jsonb"):
-            yield part, TermIndex(f"{TERMS_PREFIX}{number}_{index.name}", value.sql, kind)
+            expression_for = lru_cache(16)(partial(_expression_for, part, relation))
+            yield part, TermIndex(f"{TERMS_PREFIX}{number}_{index.name}", expression_for, kind)
+
+
+def _expression_for(part: IndexPart, relation: Relation, row: str) -> str:
+    return compile_expression(part.value, relation, row=row).sql
+
+
+def complete_term_indexes(
+    indexes: Iterable[IndexDefinition], relation: Relation, triggers: Sequence[SchemaEntry]
+) -> tuple[TermIndex, ...]:
+    """Return the indexes of a table that have the terms of all its rows.
+
+    The triggers of earlier releases do not read the stored row. They lose terms if a trigger of the application writes
+    that row again. Beside such a trigger, their index is not used until it is created again.
+    """
+    found = tuple(one for index in indexes for _, one in term_indexes(index, relation))
+    if not found:
+        return found
+    names = {one.name: names_in(one) for one in triggers}
+    # Each trigger names its table once, after ON.
+    if all(HELPER.fullmatch(trigger) or own.count(folded(relation.name)) == 1 for trigger, own in names.items()):
+        return found
+    return tuple(one for one in found if _STORED_ROW in names.get(_trigger_name(one, "update"), ()))
+
+
+def _trigger_name(index: TermIndex, event: str) -> str:
+    return index.table.replace(TERMS_PREFIX, TERMS_PREFIX + event, 1)
 
 
 def _key(part: IndexPart, relation: Relation, *, needs_equality: bool, has_nulls: bool = False) -> str:
@@ -109,7 +144,7 @@ def index_statements(index: IndexDefinition, relation: Relation) -> list[str]:
 
 def _term_statements(part: IndexPart, index: TermIndex, relation: Relation) -> Iterator[str]:
     def terms_of(row: str) -> str:
-        value = compile_expression(part.value, relation, row=row).sql
+        value = index.expression_for(row)
         return f"json_each(pg_terms('{index.kind}', {value})) AS terms"
 
     name, table = quoted(index.table), quoted(relation.name)
@@ -118,16 +153,18 @@ def _term_statements(part: IndexPart, index: TermIndex, relation: Relation) -> I
     yield f"INSERT INTO {name} SELECT terms.value, new._rowid_ FROM {table} AS new, {new} ORDER BY 1, 2"
     # REPLACE deletes a row without running triggers. The terms that it leaves do no harm.
     add = f"INSERT INTO {name} SELECT terms.value, new._rowid_ FROM {new} WHERE 1 ON CONFLICT DO NOTHING"
-    remove = f"DELETE FROM {name} WHERE row = old._rowid_ AND term IN (SELECT terms.value FROM {old}"
-    kept = f"SELECT terms.value FROM {new} WHERE new._rowid_ = old._rowid_"
+    # A trigger of the application may run first and write the row again. So only the table knows which terms stay.
+    stored = f"{table} AS {_STORED_ROW} CROSS JOIN {terms_of(_STORED_ROW)}"
+    kept = f"SELECT terms.value FROM {stored} WHERE {_STORED_ROW}._rowid_ = old._rowid_"
+    remove = f"DELETE FROM {name} WHERE row = old._rowid_ AND term IN (SELECT terms.value FROM {old} EXCEPT {kept})"
     watched = ["_rowid_", *(quoted(one.name) for key, one in relation.columns.items() if key in mentioned(part.value))]
     is_changed = " OR ".join(f"new.{one} IS NOT old.{one} COLLATE binary" for one in watched)
     for event, body in {
         "insert": f"BEGIN {add}",
-        "delete": f"BEGIN {remove})",
-        "update": f"WHEN {is_changed} BEGIN {remove} EXCEPT {kept}); {add}",
+        "delete": f"BEGIN {remove}",
+        "update": f"WHEN {is_changed} BEGIN {remove}; {add}",
     }.items():
-        trigger = quoted(index.table.replace(TERMS_PREFIX, TERMS_PREFIX + event, 1))
+        trigger = quoted(_trigger_name(index, event))
         yield f"CREATE TRIGGER {trigger} AFTER {event.upper()} ON {table} {body}; END"
 
 

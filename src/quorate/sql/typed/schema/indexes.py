@@ -1,5 +1,7 @@
 """Creates, drops and renames indexes, with the tables and triggers that belong to them."""
 
+from collections.abc import Container
+
 import apsw
 from msgspec.structs import replace
 
@@ -7,12 +9,13 @@ from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import error_for, violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.index_texts import HELPER, index_statements
+from quorate.sql.typed.schema.index_texts import HELPER, index_statements, names_in
 from quorate.sql.typed.schema.model import IndexDefinition
 from quorate.sql.typed.schema.resolution import column_in, require_immutable
 from quorate.sql.typed.schema.texts import chosen_name, with_note
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlcore import SchemaEntry, folded, quoted
+from quorate.sql.typed.term_lookups import without_lookups
+from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
 
 
@@ -76,8 +79,29 @@ def find_index(editor: Editor, name: str) -> IndexDefinition:
 
 def drop_index(editor: Editor, name: str) -> None:
     """Drop what exists of an index."""
+    tables = {folded(one.name) for one in helpers_of(editor, name) if one.kind == "table"}
+    if tables:
+        _remove_lookups(editor, editor.catalog.mentioning(TERMS_PREFIX, "view", "trigger"), tables)
     for entry in filter(None, [*helpers_of(editor, name), editor.catalog.by_name.get(folded(name))]):
         editor.run(f"DROP {entry.kind} {quoted(entry.name)}")
+
+
+def remove_lookups_from_triggers(editor: Editor) -> None:
+    """Keep triggers, and the views that they read, from using terms. Those of the changed row may come later."""
+    catalog = editor.catalog
+    users = [one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name)]
+    for user in users:
+        named = (catalog.by_name.get(name) for name in names_in(user))
+        users.extend(one for one in named if one and one.kind == "view" and one not in users)
+    _remove_lookups(editor, users, catalog.by_name)
+
+
+def _remove_lookups(editor: Editor, users: list[SchemaEntry], tables: Container[str]) -> None:
+    for entry in users:
+        text = without_lookups(entry.sql, tables)
+        if text != Tokens(entry.sql).text():
+            editor.lock(entry.table)
+            editor.rewrite(entry.name, text, kind=entry.kind)
 
 
 def relabel_index(editor: Editor, old: IndexDefinition, new: IndexDefinition) -> None:
