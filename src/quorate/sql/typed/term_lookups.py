@@ -3,9 +3,10 @@
 from collections.abc import Container
 from typing import Final
 
+from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import TermIndex
-from quorate.sql.typed.scopes import Scope, Source, computed_once
+from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import Tokens, quoted
 from quorate.sqlvalues import SIGNATURES, statements
@@ -71,8 +72,6 @@ def _lookup(condition: Value, index: TermIndex, source: Source, scope: Scope) ->
     for operator, swapped in _OPERATORS[index.kind].items() if len(operands) == 2 else ():
         for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
             is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
-            if computed_once(query.sql) != query.sql:  # the lookup and the condition would get different values
-                continue
             if is_usable and scope.unit.inlined(indexed.sql) == index.expression_for(source.qualifier):
                 ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql}))"
                 within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
