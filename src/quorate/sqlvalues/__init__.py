@@ -4,6 +4,7 @@ Indexes store their results, so each function that is not volatile is a part of 
 on the version of Python, of Unicode or of a library.
 """
 
+from quorate.sqlvalues.array_text import flattened, read_literal
 from quorate.sqlvalues.casts import converter
 from quorate.sqlvalues.enums import are_labels, enum_collation, labels_of, supply_collation
 from quorate.sqlvalues.forms import FORMS, Converter, form_of, same

@@ -45,6 +45,16 @@ class SequenceChange(NamedTuple):
     owned_by: tuple[str, ...] | None = None
 
 
+class IdsChange(NamedTuple):
+    """What ALTER SEQUENCE asks of the ids of rows. The caller does it, because their table defines their start."""
+
+    table: str
+    start: int | None
+    restarts: bool
+    # None for the start.
+    next_id: int | None
+
+
 _COLUMNS: Final = ", ".join(SequenceRow._fields)
 
 
@@ -84,12 +94,12 @@ def set_last_id(run: Run, table: str, last: int) -> None:
 
 def define_sequence(
     run: Run, text: str, table_of: Callable[[str], str | None], dropped: Container[str]
-) -> list[SequenceChange]:
+) -> list[SequenceChange | IdsChange]:
     """Run CREATE, ALTER or DROP SEQUENCE. The function returns the table whose ids have a name.
 
     DROP also accepts the names in `dropped`.
     """
-    changes = []
+    changes: list[SequenceChange | IdsChange] = []
     reader, known = Reader(text), all_sequences(run)
     verb, _ = reader.expect("create", "alter", "drop"), reader.expect("sequence")
     is_lenient = reader.take("if not exists" if verb == "create" else "if exists")
@@ -106,7 +116,7 @@ def define_sequence(
                     else missing_sequence(name)
                 )
         elif table is not None:
-            _alter_ids(run, reader, name, table)
+            changes.append(_change_of_ids(reader, name, table))
         else:
             if verb == "drop":
                 row = None
@@ -124,12 +134,12 @@ def define_sequence(
     return changes
 
 
-def _alter_ids(run: Run, reader: Reader, name: str, table: str) -> None:
-    row = _with_options(_options(reader), SequenceRow(name), name)
+def _change_of_ids(reader: Reader, name: str, table: str) -> IdsChange:
+    given = _options(reader)
+    row = _with_options(given, SequenceRow(name), name)
     if row.increment != 1 or row.cycles or row.lowest != 1:
         raise sql_error("0A000", f'"{name}" gives the ids of {table}; change it with ALTER TABLE ... ALTER COLUMN')
-    if "restart" in reader.words:
-        set_last_id(run, table, row.last - 1)
+    return IdsChange(table, given.get("start"), "last" in given, given.get("last"))
 
 
 def _options(reader: Reader) -> dict[str, Any]:

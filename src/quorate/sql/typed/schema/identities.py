@@ -5,12 +5,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import chosen_name
-from quorate.sql.typed.sequences import all_sequences
+from quorate.sql.typed.sequences import IdsChange, all_sequences
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
@@ -63,6 +64,20 @@ def restart(editor: Editor, table: TableDefinition, column: ColumnDefinition, va
         editor.site.define(f"ALTER SEQUENCE {sequence} RESTART {'' if value is None else value}")
     else:
         set_last_id(editor, table, (first_id(column) if value is None else value) - 1)
+
+
+def alter_ids(editor: Editor, change: IdsChange) -> None:
+    """Run ALTER SEQUENCE for a rowid."""
+    if change.start is not None:
+        editor.lock(change.table)
+    table = editor.find(change.table)
+    if (key := rowid_column(table)) is None:
+        raise sql_error("42P01", f'the key of "{table.name}" no longer has a sequence')
+    if change.start is not None:
+        key = replace(key, identity_options=f"START WITH {change.start}")
+        editor.rewrite_table(with_column(table, key))
+    if change.restarts:
+        sequences.set_last_id(editor.site.run, table.name, (change.next_id or first_id(key)) - 1)
 
 
 def drop_sequence(editor: Editor, column: ColumnDefinition) -> None:

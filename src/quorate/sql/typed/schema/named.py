@@ -1,5 +1,6 @@
 """Enum types, collations and extensions. Each is stored as a view without rows, whose note has its definition."""
 
+import contextlib
 import sqlite3
 from collections.abc import Iterator
 from typing import Final
@@ -14,10 +15,10 @@ from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import INTERNAL, noted, type_places, with_note, with_words_replaced
-from quorate.sql.typed.schema.views import recompile, refuse_dependent
+from quorate.sql.typed.schema.views import recompile, refuse_dependent, users_of
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import SchemaEntry, quoted
-from quorate.sqlvalues import sql_error
+from quorate.sqlcore import SchemaEntry, Tokens, quoted
+from quorate.sqlvalues import flattened, read_literal, sql_error
 
 EXTENSIONS: Final = ("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp")
 """What exists of these is always there, so creating one changes no statement."""
@@ -107,6 +108,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         name = parser.name()
     elif action == "rename value":
         place, _ = read_place(), parser.expect("to")
+        _require_unused(editor, name, labels[place])
         before, labels[place] = literal(labels[place]), parser.string()
         after = literal(labels[place])
     else:
@@ -117,8 +119,6 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
     _store(editor, "type", new)
     if name != old.name:
         _rename_in_casts(editor, old.name, name)
-    if before and any(before in read_view(one.sql).query for one in _casting_to(editor, name)):
-        raise unsupported(f"renaming the label {before}, which a view or trigger has,")
     _change_columns(editor, old.name, new, before, after)
     _recompile_checks(editor, name)
     for entry in _casting_to(editor, name):
@@ -128,6 +128,43 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
             # A view whose * has other columns now cannot be compiled again. Its casts refuse the new labels.
             if "*" not in DefinitionParser(read_view(entry.sql).query).words:
                 raise
+
+
+def _require_unused(editor: Editor, name: str, label: str) -> None:
+    """Refuse to rename a label that an expression has as a literal, which would keep the old text."""
+    users = _casting_to(editor, name)
+    texts = []
+    for table in map(editor.find, dict(_columns(editor, "type", name))):
+        users += users_of(editor, table.name)
+        texts += [one.stored for one in table.constraints if one.check]
+        texts += [one.stored.generated for one in table.columns]
+        texts += [one.sql for one in editor.catalog.attached(table.name, "index")]
+    for entry in users:
+        if entry.kind == "view":  # the loop also visits these
+            users.extend(one for one in users_of(editor, entry.name) if one not in users)
+        # The compiled text of a typed one may have labels that its source lacks, and will be compiled again.
+        user = read_view(entry.sql)
+        texts += map(literal, _strings(user.query)) if user.is_typed else [entry.sql]
+    if any(_has_label(token.strip(), label) for text in texts for token in Tokens(text).texts):
+        raise unsupported(
+            f"renaming the label {literal(label)}, which a check, generated column, index, view or trigger has,"
+        )
+
+
+def _strings(source: str) -> Iterator[str]:
+    reader = DefinitionParser(source)
+    while reader.word:
+        if reader.is_string:
+            yield reader.string()
+        else:
+            reader.next()
+
+
+def _has_label(token: str, label: str) -> bool:
+    if token.startswith("'{"):
+        with contextlib.suppress(sqlite3.Error):  # it is not an array
+            return label in flattened(read_literal(DefinitionParser(token).string()))
+    return token.endswith(literal(label))
 
 
 def _casting_to(editor: Editor, name: str) -> list[SchemaEntry]:
@@ -163,11 +200,6 @@ def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before:
     for table_name, column in _columns(editor, "type", old_name):
         table, using = editor.find(table_name), quoted(column.name)
         if before:
-            others = [
-                one for one in editor.catalog.mentioning(table_name, "index", "view", "trigger") if before in one.sql
-            ]
-            if others or any(before in one.check for one in table.constraints):
-                raise unsupported(f"renaming the label {before}, which a check, index, view or trigger has,")
             using = (
                 f"array_replace({using}, {before}, {after})"
                 if column.type.is_array

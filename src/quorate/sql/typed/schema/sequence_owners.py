@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
-from quorate.sql.typed.schema.identities import sequence_of
+from quorate.sql.typed.schema.identities import alter_ids, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import INTERNAL, noted, with_words_replaced
-from quorate.sql.typed.sequences import define_sequence
+from quorate.sql.typed.sequences import IdsChange, define_sequence
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
@@ -52,6 +52,9 @@ def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
     for change in define_sequence(site.run, text, table_of, dropped):
         editor = Editor(site, text)
+        if isinstance(change, IdsChange):
+            alter_ids(editor, change)
+            continue
         before = _owners(editor.catalog)
         owner = before.get(change.old_name) or None
         if change.old_name and change.name not in ("", change.old_name):
