@@ -38,6 +38,8 @@ from quorate.doors.resp import RequestParser
 from quorate.kernel import GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, UsageError
 from quorate.services import Catalog
+from quorate.sql.typed.plain_statements import plain_statements
+from quorate.sqlcore import POSTGRESQL, SQLITE, TYPED_SOURCE, lex, split_script
 from quorate.sqlvalues.forms import form_of
 from quorate.sqlvalues.library import IMPLEMENTATIONS
 from quorate.storage import MemoryDisk, blocks, chunks, inspect
@@ -292,6 +294,21 @@ def sql_documents(data: bytes) -> bool:
     return read_count > 2  # two of them take any text
 
 
+def sql_text(data: bytes) -> bool:
+    text = data.decode(errors="replace")
+    for rules in (SQLITE, POSTGRESQL):
+        whole = list(split_script([text], rules))
+        assert "".join(whole) == text
+        assert list(split_script(iter(text), rules)) == whole, "the size of the pieces does not matter"
+    try:
+        statements = plain_statements(text)
+    except sqlite3.Error:
+        return False
+    kinds = {token.kind for one in statements for token in lex(one.text, TYPED_SOURCE, with_comments=True)}
+    assert kinds.isdisjoint(["comment", "open_comment", "open_quote"])
+    return True
+
+
 def histories(data):
     text = data.decode(errors="replace")
     readers = ((History.from_lines, data.splitlines()), (read_jepsen_json, text), (read_etcd_log, text.splitlines()))
@@ -451,6 +468,14 @@ TARGETS = {
         ],
         [*BLANKS, b"[", b"]", b'{"a":', b"\\ud83d", b'{"b64":"YQ=="}', b"NaN", b"1e999", b"jepsen.util - 1 :"],
     ),
+    "sql-text": Target(
+        sql_text,
+        [
+            b"SELECT $a$;$$;$a$, E'\\';\\u00e9' -- ;\r 'b;'; /* ; /* ; */ */ SELECT U&\"!0061;\" UESCAPE '!'",
+            b"CREATE TRIGGER t AFTER INSERT ON [a;] BEGIN SELECT N'a'';', x'00', `;`, ?1, :b; END; VALUES (1.e3)",
+        ],
+        [*BLANKS, *b"' \" ` $$ $a$ E' U&' /* */ /*; -- ; ( [ \\ \\ud83d".split(), b"\r", b"'\n'"],
+    ),
     "sql-documents": Target(
         sql_documents,
         [
@@ -485,6 +510,7 @@ MODULES = {
     "json-gateway": ("doors.etcd.gateway", "doors.etcd.codec", "doors.http.framing", "h11"),
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
+    "sql-text": ("sqlcore.lexer", "sqlcore.statement_ends", "sql.typed.plain_statements", "sql.typed.quotes"),
     "sql-documents": ("sqlvalues",),
     "rdb": ("store.rdb", "transfer.rdb_files", "transfer.pieces"),
     "restore": ("store.rdb", "store.commands.dumps"),

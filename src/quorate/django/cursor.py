@@ -89,7 +89,7 @@ class OrmCursor(dbapi.Cursor):
     def _execute_each(self, query: str, param_list: Iterable[Any]) -> Self:
         self._numbers = None
         template = template_of(query)
-        if template.bound_text is not None and template.verb in ("insert", "update", "delete", "with"):
+        if template.bound_text is not None:
             return super().executemany(template.bound_text, map(template.bound_values, param_list))
         self._rowcount = sum(max(self.execute(query, params).rowcount, 0) for params in param_list)
         return self

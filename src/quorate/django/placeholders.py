@@ -199,8 +199,8 @@ class QueryTemplate:
                 offset = next(offsets)
             if token.kind != "comment":
                 clauses.add(token.text.lower())
-        self.verb = next(filter(None, clauses.words), "")
-        is_compiled = self.verb in _typed.COMPILED_VERBS and ";" not in clauses.words[:-1]
+        verb = next(filter(None, clauses.words), "")
+        is_compiled = verb in _typed.COMPILED_VERBS and ";" not in clauses.words[:-1]
         # The text for `bound_values`, or None if the values must be written.
         self.bound_text: str | None = None
         if is_compiled and all(use in (_Use.OPERAND, _Use.NEW_VALUE) for use in self._uses):

@@ -222,13 +222,15 @@ class TypedDriver:
         return self.driver.execute(self._connection, statement, bindable(parameters))
 
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
-        """Run a statement for each item, and return the number of changed rows."""
+        """Run a statement for each item, and return the number of rows that it has changed or found."""
         (sql, verb), *others = self._statements_of(sql)
         if others:
             raise sql_error("42601", "You can only execute one statement at a time.")
         if verb not in COMPILED_VERBS:
             raise ProgrammingError("executemany() can only execute DML statements.")
         parsed, rest, count = parse(sql), iter(items), 0
+        if isinstance(parsed.tree, nodes.Query):
+            return sum(1 for item in rest for _ in self._run_compiled(parsed, [parsed.bind(item)]).rows)
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):
             # NULL has every type. As an operand it needs a text of its own, but not as the value of a column.
             types = tuple(next(filter(None, column), None) for column in zip(*(one for one, _ in some), strict=True))

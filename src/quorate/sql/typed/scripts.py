@@ -47,9 +47,8 @@ def _control(statement: PlainStatement) -> str:
 
 def _locks_rows(statement: PlainStatement) -> bool:
     if statement.verb in ("with", "select", "("):
-        with contextlib.suppress(sqlite3.Error):  # it is raised in its turn
-            tree = parse(statement.text).tree
-            return isinstance(tree, nodes.Change) or bool(tree.locking)
+        tree = parse(statement.text).tree
+        return isinstance(tree, nodes.Change) or bool(tree.locking)
     return statement.verb in _ROW_VERBS
 
 
@@ -74,10 +73,9 @@ class ScriptRun:
     def run(self, statements: Sequence[PlainStatement]) -> Outcome:
         """Return the outcome of the last statement."""
         controls = [_control(one) for one in statements]
-        if any(controls):  # a rollback cannot undo all that precedes a syntax error
-            for one in statements:
-                if one.verb in COMPILED_VERBS:
-                    parse(one.text)
+        for one in statements:  # a syntax error must stop even what a rollback would not undo
+            if one.verb in COMPILED_VERBS:
+                parse(one.text)
         start = 0
         for place, control in enumerate(controls):
             if control in ("begin", "commit", "rollback"):
