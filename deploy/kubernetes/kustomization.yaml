@@ -7,7 +7,7 @@ resources:
   - network-policy.yaml
   # - workers.yaml
 images:
-  - {name: quorate, newName: example.invalid/quorate, newTag: 0.3.0}  # where you pushed the image
+  - {name: quorate, newName: example.invalid/quorate, newTag: 0.4.0}  # where you pushed the image
 generatorOptions: {disableNameSuffixHash: true}  # nodes reload certificates without a restart
 configMapGenerator:
   - name: quorate-client

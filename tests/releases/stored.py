@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import redis
 
@@ -381,6 +382,20 @@ def deadline(seconds: int) -> Iterator[None]:
         signal.alarm(0)
 
 
+@contextlib.contextmanager
+def checkpoints_of(phase: str) -> Iterator[None]:
+    """In the phase "log", keep new processes from taking checkpoints, which would leave little for the log to restore."""
+    if phase != "log":
+        yield
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        program = "import quorate.server.checkpoints as c; c.Checkpoints._is_due = lambda *_: False"
+        Path(directory, "sitecustomize.py").write_text(program)
+        paths = filter(None, [directory, os.environ.get("PYTHONPATH")])
+        with mock.patch.dict(os.environ, PYTHONPATH=os.pathsep.join(paths)):
+            yield
+
+
 def toml(value: object) -> str:
     if isinstance(value, dict):
         return "{ " + ", ".join(f"{key} = {toml(inner)}" for key, inner in value.items()) + " }"
@@ -492,6 +507,7 @@ class Verifier:
     port: int
     passed: int = 0
     failed: int = 0
+    timeout_s: int = 80
 
     def fail(self, text: str) -> None:
         self.failed += 1
@@ -513,7 +529,7 @@ class Verifier:
                 self.count(f"{name}, {phase}, {check_kind.__name__}", check_kind(site))
 
     def count(self, name: str, checks: Iterable[tuple[str, object, object]]) -> None:
-        with self.attempt(name), deadline(80):
+        with self.attempt(name), deadline(self.timeout_s):
             for what, found, expected in checks:
                 if found == expected or (expected == EXPIRY_MS and 0 <= EXPIRY_MS - found <= 1000 * BEHIND_S):
                     self.passed += 1

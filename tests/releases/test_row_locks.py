@@ -1,4 +1,4 @@
-"""Row locks beside the nodes and clients of b6904740, in real processes."""
+"""Row locks beside the nodes and clients of earlier releases, in real processes."""
 
 import asyncio
 import contextlib
@@ -23,7 +23,7 @@ from quorate.lab.processes import Children
 from quorate.runtime import free_address
 from quorate.sqlcore import Layout, Record, decode
 from tests.releases import sql_client
-from tests.releases.trees import HERE, ROOT, THIRD, environment_of, source_tree
+from tests.releases.trees import FOURTH, HERE, ROOT, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -158,3 +158,31 @@ def test_format_2_opens_with_its_indexes_intact_and_an_old_client_refuses_it(nod
     with pytest.raises(AssertionError, match="the client has failed"):
         node.old_client()("SELECT count(*) FROM item")
     assert "the database has format 2, but this version reads only 1" in capfd.readouterr().err
+
+
+TYPED_WRITER = """
+import sys, quorate.sql
+sql = quorate.sql.open(sys.argv[1], dialect="postgresql", timeout=120)
+for _ in range(40):
+    with sql:
+        (n,) = sql.execute("INSERT INTO counter VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET n = counter.n + 1 RETURNING n").fetchone()
+        sql.execute("INSERT INTO history (counter, half, tags) VALUES (1, ? * 0.5, ?)", [n, f"{{{n}}}"])
+"""
+
+
+@pytest.mark.parametrize("is_node_old", [True, False])
+def test_typed_clients_of_this_and_the_fourth_release_share_tables_on_a_node_of_either(is_node_old, node):
+    fourth = source_tree(FOURTH)
+    node.start(fourth if is_node_old else ROOT)
+    sql = node.open(dialect="postgresql", isolation_level=None)
+    sql.execute("CREATE TABLE counter (id int PRIMARY KEY, n int CHECK (n > 0))")
+    sql.execute(
+        "CREATE TABLE history (id serial PRIMARY KEY, counter int REFERENCES counter ON DELETE CASCADE, "
+        "half numeric(20, 1) UNIQUE, tags text[])"
+    )
+    sql.execute("CREATE INDEX by_tags ON history USING gin (tags)")
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(lambda tree: run_python(tree, "-c", TYPED_WRITER, f"{node.url}/app"), [fourth, ROOT, ROOT]))
+    assert sql.execute("SELECT half * 2 FROM history ORDER BY id").fetchall() == [(n,) for n in range(1, 121)]
+    assert sql.execute("SELECT half FROM history WHERE tags @> '{8}'").fetchall() == [(4,)]
+    assert sql.execute("PRAGMA integrity_check").fetchall() == [("ok",)]

@@ -1,8 +1,9 @@
-"""The stores, clusters, backups and files that 08a2ed9 and b6904740 wrote hold data of every kind; all of it is read."""
+"""The stores, clusters, backups and files that the releases wrote hold data of every kind; all of it is read."""
 
 import asyncio
 import io
 import shutil
+import tarfile
 
 import pytest
 from rich.console import Console
@@ -12,7 +13,7 @@ from quorate.backups.backup import restore_snapshot
 from quorate.kernel import FORMAT
 from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml
-from tests.releases.trees import HERE, ROOT, SECOND, THIRD, run_python, source_tree
+from tests.releases.trees import FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -50,7 +51,47 @@ def test_all_data_of_the_third_release_is_read(source, check_count, tmp_path):
     shutil.rmtree(directory)  # hundreds of megabytes
 
 
-@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3)])
+@pytest.mark.parametrize(("source", "check_count"), [("embedded", 513), ("cluster", 547)])
+def test_all_kinds_of_data_of_the_third_release_are_replayed_from_its_log(source, check_count, tmp_path):
+    """In its other fixture, a checkpoint has overtaken most of the phase "log"."""
+    shutil.unpack_archive(HERE / f"logged-{THIRD}.tar.xz", tmp_path, filter="data")
+    directory = tmp_path / f"logged-{THIRD}"
+    output = run_python(ROOT, "-m", "tests.releases.third.sources", "verify", directory, source, cwd=ROOT)
+    assert output.decode().splitlines() == [f"{check_count} checks passed, 0 failed"]
+    shutil.rmtree(directory)
+
+
+@pytest.mark.parametrize(("source", "check_count"), [("embedded", 911), ("cluster", 1244), ("restored", 1246)])
+def test_all_data_of_the_fourth_release_is_read(source, check_count, tmp_path):
+    shutil.unpack_archive(HERE / f"stored-{FOURTH}.tar.xz", tmp_path, filter="data")
+    directory = tmp_path / f"stored-{FOURTH}"
+    output = run_python(ROOT, "-m", "tests.releases.fourth.sources", "verify", directory, source, cwd=ROOT)
+    assert output.decode().splitlines() == [f"{check_count} checks passed, 0 failed"]
+    shutil.rmtree(directory)
+
+
+@pytest.mark.parametrize(
+    ("name", "place", "word"),
+    [
+        (f"stored-{FIRST}", "embedded", b"log:"),
+        (f"stored-{FIRST}", "cluster", b"after-2:"),
+        (f"stored-{SECOND}", "embedded", b"log:text"),
+        (f"stored-{SECOND}", "cluster", b"log:text"),
+        (f"logged-{THIRD}", "embedded", b"{log-dropped}"),
+        (f"logged-{THIRD}", "cluster", b"{log-dropped}"),
+        (f"stored-{FOURTH}", "embedded", b"raw-log"),
+        (f"stored-{FOURTH}", "cluster", b"raw-log"),
+    ],
+)
+def test_a_fixture_has_writes_that_only_its_log_holds(name, place, word):
+    """Each word is from an early write of the last phase. A state file that lacks it also lacks all later ones."""
+    with tarfile.open(HERE / f"{name}.tar.xz") as archive:
+        files = (one for one in archive if f"/{place}/" in one.name and one.name.endswith((".wal", ".mdb")))
+        holders = {one.name.rpartition(".")[2] for one in files if word in archive.extractfile(one).read()}
+    assert holders == {"wal"}
+
+
+@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3), (FOURTH, 4)])
 def test_a_store_of_a_release_and_its_snapshot_get_the_newest_format(commit, old_format, tmp_path):
     async def require_newest(directory):
         async with quorate.open(directory) as db:

@@ -26,7 +26,7 @@ Format 3 (b6904740) added these records:
 - The reference `[1e999,"object",ID,SIZE]` can replace a payload. A stored event with one begins with `@`.
 - SQL tables hold a lock in `sql:schema` during a large commit, with a journal. That is their own format 2.
 
-Format 4 added these:
+Format 4 (f88801c7) added these:
 
 - Long commands are accepted, and scripts have new results and costs. The system key `short-of-space` limits what
   scripts may write. The etcd port has `LeaseSetTime`.
@@ -49,6 +49,7 @@ These are written in any format, because earlier releases ignore them:
   which holds the keyspaces of the last start. All have version 1.
 - The records of SQL commits end with their users. Entries and states of ranges end with the last admission.
 - Spares have the system keys `members:spares` and `members:replaced`.
+- Histories of workflows have digests of their code and arguments, of version 1 (`services/workflows/code_digests.py`).
 - Django's tasks have the field `exact`, and the JSON export of an etcd key has `expires_ms`.
 
 These do not depend on the format either:

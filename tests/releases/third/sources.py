@@ -31,6 +31,7 @@ from tests.releases.stored import (
     Kinds,
     Site,
     Verifier,
+    checkpoints_of,
     cluster,
     deadline,
     free_hundred,
@@ -134,8 +135,9 @@ def write(root: Path, port: int) -> None:
     write_configs(root / "cluster" / "data", 3, KEYSPACES)
     back_up = ("backup", "create", root / "backup", *login(port))
     for phase in PHASES:
-        fill_in_child(root, phase, port, "")
-        with cluster(3, root / "cluster") as process:
+        with checkpoints_of(phase):
+            fill_in_child(root, phase, port, "")
+        with checkpoints_of(phase), cluster(3, root / "cluster") as process:
             fill_in_child(root, phase, port, url_of(port, 1, 2, 3))
             if phase == "log":
                 os.killpg(process.pid, signal.SIGKILL)
