@@ -6,8 +6,6 @@ import time
 
 import pytest
 
-from tests.timing import TooSlow
-
 
 class Output:
     def __init__(self, pipe, timeout_s=60):
@@ -29,7 +27,9 @@ class Output:
     def _line(self, deadline, awaited):
         while not (end := self._data.find(b"\n", self._position) + 1):
             if not select.select([self._descriptor], [], [], max(0, deadline - time.monotonic()))[0]:
-                raise TooSlow(f"waited {self._timeout_s} s for {awaited} after this output:\n{self._data.decode()}")
+                raise TimeoutError(
+                    f"waited {self._timeout_s} s for {awaited} after this output:\n{self._data.decode()}"
+                )
             if not (data := os.read(self._descriptor, 65_536)):
                 end = len(self._data)
                 break

@@ -1,11 +1,14 @@
-"""A pytest plugin that repeats a `real` test after a timing error, and after nothing else.
+"""A pytest plugin that repeats a `real` test if the machine has stalled, and the test has failed as a stall would make it.
 
-A shared machine sometimes stalls for longer than a timeout or an election. Such a failure says nothing about Quorate.
-Every other failure does, so the rule looks at the types of the exceptions and never at the text of an assertion.
+A shared machine sometimes stalls for longer than a request or an election may take. Such a failure says nothing about
+Quorate. Every other failure does, so the rule looks at the types of the exceptions and never at the text of an assertion.
+
+A wait for a result, a row, a line of output or the end of a process is never repeated. Its timeout is how a lost job shows.
 """
 
 import asyncio
-import subprocess
+import contextlib
+import os
 import time
 from collections.abc import Generator, Iterator
 
@@ -14,6 +17,7 @@ import redis.exceptions
 from _pytest.runner import runtestprotocol
 
 from quorate.kernel import errors
+from tests import stalls
 
 ATTEMPT_COUNT_MAX = 3
 
@@ -30,8 +34,7 @@ def expect_in_time(condition: object, what: str) -> None:
 
 TIMING_ERRORS = (
     TooSlow,
-    TimeoutError,
-    subprocess.TimeoutExpired,
+    # A request had no answer.
     redis.exceptions.TimeoutError,
     errors.TimedOut,
     # A stall ends a leader's term or a lease.
@@ -49,8 +52,14 @@ _FAILURES = pytest.StashKey[list[bool]]()
 
 def is_timing_error(error: BaseException) -> bool:
     """Return whether an exception is a timing error, and no other failure is chained to it or grouped with it."""
+    related = _related(error)
+    # The timeout of a request's own socket or task. Any other one may be a wait for data.
+    own = [one.__context__ for one in related if isinstance(one, (redis.exceptions.TimeoutError, errors.TimedOut))]
     return all(map(_is_named, _leaves(error))) and all(
-        _is_named(one) or isinstance(one, (*_CAUSES, BaseExceptionGroup)) for one in _related(error)
+        _is_named(one)
+        or isinstance(one, (*_CAUSES, BaseExceptionGroup))
+        or (isinstance(one, TimeoutError) and one in own)
+        for one in related
     )
 
 
@@ -85,8 +94,17 @@ def _is_late(item: pytest.Item) -> bool:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--repeat-real", action="store_true", help="repeat a real test after a timing error")
+    parser.addoption("--repeat-real", action="store_true", help="repeat a real test after a timing error in a stall")
     parser.addini("repeat_pause", "seconds between two attempts, in which a stall can end", type="float", default=5.0)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Begin to measure. The workers of xdist inherit the variables."""
+    if config.getoption("--repeat-real") and not hasattr(config, "workerinput"):
+        stack = contextlib.ExitStack()
+        config.add_cleanup(stack.close)
+        log, process_id = stack.enter_context(stalls.measuring())
+        os.environ.update(STALLS_LOG=log, STALLS_PROCESS=str(process_id))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -96,13 +114,19 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     for attempt in range(1, ATTEMPT_COUNT_MAX + 1):
         item.stash[_FAILURES] = []
+        began = time.monotonic()
         reports = runtestprotocol(item, nextitem=nextitem, log=False)
         if attempt == ATTEMPT_COUNT_MAX or not _is_late(item):
             break
+        ended = time.monotonic()
+        time.sleep(item.config.getini("repeat_pause"))
+        stall_s = stalls.longest_stall_s(os.environ["STALLS_LOG"], began, ended)
+        if not stall_s:
+            break
         failed = next(report for report in reports if report.failed)
         failed.outcome = "repeated"
+        failed.stall_s = stall_s
         item.ihook.pytest_runtest_logreport(report=failed)
-        time.sleep(item.config.getini("repeat_pause"))
     for report in reports:
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
@@ -133,4 +157,6 @@ def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     for report in terminalreporter.stats.get("repeated", ()):
         reasons = [line for line in report.longreprtext.splitlines() if line.startswith("E ")] or [""]
-        terminalreporter.write_line(f"REPEATED {report.nodeid} - {reasons[-1][1:200].strip()}")
+        terminalreporter.write_line(
+            f"REPEATED {report.nodeid} - {reasons[-1][1:200].strip()} (stalled for {report.stall_s:.1f} s)"
+        )
