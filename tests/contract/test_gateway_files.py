@@ -29,7 +29,7 @@ FILM = random.Random(1).randbytes(2 * CHUNK_BYTES + 5)
 def gateway(at, directory):
     address = free_address()
     with (
-        running(*QUORATE, "gateway", "/media=bucket:app", f"--listen={address}", f"--at={at.redis}", f"--nodes={at.http}", f"--cache-dir={directory}"),
+        running(*QUORATE, "gateway", "/media=bucket:app", f"--listen={address}", f"--at={at.redis}", f"--nodes={at.http}", f"--cache-dir={directory}", "--max-age=60"),
         httpx.Client(base_url=f"http://{address}/media/", timeout=60, transport=httpx.HTTPTransport(retries=8)) as web,
     ):  # fmt: skip
         yield web
@@ -46,6 +46,8 @@ def test_cached_files_are_served_without_the_cluster_also_after_a_restart(tmp_pa
         part = web.get("é 1.mp4", headers={"Range": "bytes=1048570-1048580"})
         assert (part.status_code, part.content) == (206, FILM[1_048_570:1_048_581])
         assert web.get("é 1.mp4", headers={"If-None-Match": part.headers["etag"]}).status_code == 304
+        known = web.get("é 1.mp4", headers=[("If-None-Match", part.headers["etag"]), ("If-None-Match", '"old"')])
+        assert (known.status_code, known.headers["cache-control"]) == (304, "max-age=60")
         assert web.head("é 1.mp4").headers["content-length"] == str(len(FILM))
         assert (web.get(signed).text, web.get(signed).headers["content-disposition"]) == ("7 €", "attachment")
         refused = [expired, signed + "0", secret, "%2Equorate%2Fsigning-key", ""]

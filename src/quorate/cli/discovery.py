@@ -111,6 +111,7 @@ def gateway(
     user_rate: Annotated[str, typer.Option(help="Requests of each user who has logged in.")] = "",
     cache_dir: Annotated[Path | None, typer.Option(help="Keep the files of buckets here, also over a restart.")] = None,
     cache_mib: Annotated[int, typer.Option(help="Most space that the files of buckets may take.", min=0)] = 1_024,
+    max_age: Annotated[int, typer.Option(help="Seconds for which a browser may reuse a file of a bucket.", min=0)] = 0,
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path, with TLS, a login and rate limits."""
     address = _address(listen, "--listen")
@@ -133,7 +134,7 @@ def gateway(
             raise UsageError("a route to a bucket needs the Redis addresses of the nodes; give them with --at")
         scratch = Path(context.with_resource(TemporaryDirectory(prefix="quorate-")))
         bootstrap.files_socket = str(scratch / "files")
-        files = serving_files(access, buckets, bootstrap.files_socket, cache_dir or scratch, cache_mib << 20)
+        files = serving_files(access, buckets, bootstrap.files_socket, cache_dir or scratch, cache_mib << 20, max_age)
     bootstrap.route_by_path(address, by_prefix | dict.fromkeys(buckets, FILES), entrance, proxies)
     reports = Reports(access, "" if _is_given(context, "at") else nodes, names, f"{socket.gethostname()}/{address}")
     envoy = _envoy(bootstrap, only_print, grace, reports, overdue)

@@ -21,13 +21,14 @@ _Part = h11.Response | h11.Data
 
 @contextlib.asynccontextmanager
 async def serving_files(
-    access: Access, routes: Mapping[str, str], socket: str, directory: Path, limit_bytes: int
+    access: Access, routes: Mapping[str, str], socket: str, directory: Path, limit_bytes: int, max_age_s: int
 ) -> AsyncIterator[None]:
     """Serve buckets by the prefix of the path during a block, with a cache in a directory."""
     with _locked(directory):
         cache = DiskCache(directory, limit_bytes)
         async with access.connect() as db:
-            server = FileServer({prefix: CachedBucket(db.objects(name), cache) for prefix, name in routes.items()})
+            buckets = {prefix: CachedBucket(db.objects(name), cache) for prefix, name in routes.items()}
+            server = FileServer(buckets, max_age_s)
             with contextlib.closing(await asyncio.start_unix_server(server.converse, socket, backlog=4_096)):
                 yield
 
@@ -46,7 +47,8 @@ def _locked(directory: Path) -> contextlib.ExitStack:
 class FileServer:
     """Serves buckets over HTTP/1. Envoy has checked the requests, and enforces the limits on size and time."""
 
-    def __init__(self, buckets: Mapping[str, CachedBucket]) -> None:
+    def __init__(self, buckets: Mapping[str, CachedBucket], max_age_s: int = 0) -> None:
+        self._max_age_s = max_age_s
         self._buckets = {prefix.rstrip("/") + "/": bucket for prefix, bucket in buckets.items()}
 
     async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -92,13 +94,23 @@ class FileServer:
         if name.startswith(objects.downloads.PRIVATE_FOLDER) and not await _is_signed(bucket, name, query):
             yield _refusal(HTTPStatus.FORBIDDEN)
             return
-        info, asked = await bucket.info(name), {key.decode(): text.decode("latin-1") for key, text in request.headers}
-        status, headers, start, end = objects.downloads.download_of(info, request.method.decode(), asked)
+        info = await bucket.info(name)
+        status, headers, start, end = objects.downloads.download_of(
+            info, request.method.decode(), _fields_of(request), self._max_age_s
+        )
         first = await anext(pieces := bucket.stream(info, start, end), b"")
         yield h11.Response(status_code=status, headers=list(headers.items()))
         yield h11.Data(first)
         async for piece in pieces:
             yield h11.Data(piece)
+
+
+def _fields_of(request: h11.Request) -> dict[str, str]:
+    """Return the headers. Several lines with one name are one list."""
+    lines: dict[str, list[str]] = {}
+    for name, text in request.headers:
+        lines.setdefault(name.decode(), []).append(text.decode("latin-1"))
+    return {name: ", ".join(texts) for name, texts in lines.items()}
 
 
 async def _is_signed(bucket: CachedBucket, name: str, query: str) -> bool:

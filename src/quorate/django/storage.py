@@ -51,6 +51,7 @@ class QuorateStorage(Storage):
         allow_overwrite: Whether a file replaces one with the same name, instead of getting another name.
         private: Whether files are served only at signed URLs. They are kept apart from the bucket's other files.
         expires: How long a signed URL works.
+        max_age: How long a browser may reuse a file. By default it asks each time whether the file has changed.
     """
 
     def __init__(
@@ -61,15 +62,18 @@ class QuorateStorage(Storage):
         allow_overwrite: bool = False,
         private: bool = False,
         expires: _Span = "1h",
+        max_age: _Span = 0,
     ) -> None:
         self._location = location
         self._base_url = base_url
         self._allow_overwrite = allow_overwrite
         self._root = objects.downloads.PRIVATE_FOLDER if private else ""
         self._expires_s = parse_span(expires, "expires")
+        self._max_age_s = int(parse_span(max_age, "max_age")) if max_age else 0
 
     # For a storage that an earlier release has pickled.
     _root = ""
+    _max_age_s = 0
 
     @property
     def bucket(self) -> SyncBucket:

@@ -21,10 +21,12 @@ def serve(request: Any, path: str, storages: Sequence[QuorateStorage]) -> Any:
     if request.method not in {"GET", "HEAD"}:
         return HttpResponseNotAllowed(["GET", "HEAD"])
     try:
-        file = _find(path, request.META.get("QUERY_STRING", ""), storages)
+        file, storage = _find(path, request.META.get("QUERY_STRING", ""), storages)
     except FileNotFoundError:
         raise Http404("there is no such file") from None
-    status, headers, start, end = objects.downloads.download_of(file.info, request.method, request.headers)
+    status, headers, start, end = objects.downloads.download_of(
+        file.info, request.method, request.headers, storage._max_age_s
+    )
     if start == end:
         return HttpResponse(status=status, headers=headers)
     if status == 206:  # GZipMiddleware would compress the range, which then no longer matches its offsets
@@ -38,15 +40,15 @@ def serve(request: Any, path: str, storages: Sequence[QuorateStorage]) -> Any:
     return StreamingHttpResponse(body, status=status, headers=headers)
 
 
-def _find(path: str, query: str, storages: Sequence[QuorateStorage]) -> Any:
+def _find(path: str, query: str, storages: Sequence[QuorateStorage]) -> tuple[Any, QuorateStorage]:
     name = objects.downloads.object_name(path, query)
     is_private = name.startswith(objects.downloads.PRIVATE_FOLDER)
-    buckets = [storage.bucket for storage in storages if is_private or not storage._root]
-    if is_private and not (buckets := [bucket for bucket in buckets if _is_signed(bucket, name, query)]):
+    storages = [storage for storage in storages if is_private or not storage._root]
+    if is_private and not (storages := [one for one in storages if _is_signed(one.bucket, name, query)]):
         raise PermissionDenied("the URL has expired, or its signature is wrong")
-    for bucket in buckets:
+    for storage in storages:
         with contextlib.suppress(FileNotFoundError):
-            return bucket.open(name)
+            return storage.bucket.open(name), storage
     raise FileNotFoundError(name)
 
 

@@ -7,7 +7,8 @@ setting of a view or a gateway can publish them, and every server that can read 
 import hmac
 import re
 from collections.abc import Mapping
-from email.utils import format_datetime
+from datetime import UTC, datetime
+from email.utils import format_datetime, parsedate_to_datetime
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl
 
@@ -74,24 +75,26 @@ def object_name(path: str, query: str) -> str:
     return name
 
 
-def download_of(info: ObjectInfo, method: str, asked: Mapping[str, str]) -> Download:
+def download_of(info: ObjectInfo, method: str, asked: Mapping[str, str], max_age_s: int = 0) -> Download:
     """Answer GET or HEAD as RFC 9110 says. `asked` finds the headers of the request by their names in lower case."""
     size, tag, modified = info.size_bytes, f'"{info.sha256}"', format_datetime(info.modified_at, usegmt=True)
     ending = info.name.rpartition(".")[2].lower()
+    audience = "private, " if info.name.startswith(PRIVATE_FOLDER) else ""
     headers = {
         "ETag": tag,
         "Last-Modified": modified,
         "Accept-Ranges": "bytes",
-        "Cache-Control": "private, no-cache" if info.name.startswith(PRIVATE_FOLDER) else "no-cache",
+        "Cache-Control": audience + (f"max-age={max_age_s}" if max_age_s else "no-cache"),
         "Content-Type": _SHOWN.get(ending) or _SAVED.get(ending, "application/octet-stream"),
         "X-Content-Type-Options": "nosniff",
     }
     if ending not in _SHOWN:
         headers |= {"Content-Disposition": "attachment", "Content-Security-Policy": _SANDBOX}
-    if not {"*", tag} & _tags(asked.get("if-match", "*")):
-        return Download(412, headers | {"Content-Length": "0"})
-    known = asked.get("if-none-match")
-    if {"*", tag, f"W/{tag}"} & _tags(known) if known else asked.get("if-modified-since") == modified:
+    refusal = headers | {"Content-Length": "0", "Cache-Control": audience + "no-cache"}
+    second = info.modified_at.replace(microsecond=0)
+    if not _is_expected(asked, tag, second):
+        return Download(412, refusal)
+    if _is_known(asked, tag, second):
         return Download(304, headers)
     # Several ranges get the whole file. So does a date in If-Range, because a file may change twice in a second.
     span = _span(asked.get("range", ""), size) if method == "GET" and asked.get("if-range", tag) == tag else None
@@ -99,9 +102,36 @@ def download_of(info: ObjectInfo, method: str, asked: Mapping[str, str]) -> Down
         return Download(200, headers | {"Content-Length": str(size)}, 0, size if method == "GET" else 0)
     start, end = span
     if start >= end:
-        return Download(416, headers | {"Content-Length": "0", "Content-Range": f"bytes */{size}"})
+        return Download(416, refusal | {"Content-Range": f"bytes */{size}"})
     headers |= {"Content-Length": str(end - start), "Content-Range": f"bytes {start}-{end - 1}/{size}"}
     return Download(206, headers, start, end)
+
+
+def _is_expected(asked: Mapping[str, str], tag: str, second: datetime) -> bool:
+    """Return whether the file is the one that the client has begun to download (§13.2.2, steps 1 and 2)."""
+    if "if-match" in asked:
+        return not _tags(asked["if-match"]).isdisjoint({"*", tag})
+    limit = _date(asked.get("if-unmodified-since", ""))
+    return limit is None or second <= limit
+
+
+def _is_known(asked: Mapping[str, str], tag: str, second: datetime) -> bool:
+    """Return whether the client has the file already (§13.2.2, steps 3 and 4)."""
+    if "if-none-match" in asked:
+        return not _tags(asked["if-none-match"]).isdisjoint({"*", tag, f"W/{tag}"})
+    limit = _date(asked.get("if-modified-since", ""))
+    return limit is not None and second <= limit
+
+
+def _date(header: str) -> datetime | None:
+    """Return None for what a server must ignore: a text that is not a date, or a list of dates."""
+    if header.count(":") != 2:
+        return None
+    try:
+        date = parsedate_to_datetime(header)
+    except (ValueError, OverflowError):
+        return None
+    return date.replace(tzinfo=date.tzinfo or UTC)
 
 
 def _tags(header: str) -> set[str]:

@@ -10,10 +10,11 @@ from django.core.files.base import ContentFile
 from django.core.files.storage import FileSystemStorage, storages
 from django.db.models import FileField
 from django.db.models.fields.files import FieldFile
-from django.test import SimpleTestCase
+from django.test import RequestFactory, SimpleTestCase
 from django.utils import timezone
 
 from quorate.django.storage import QuorateStorage
+from quorate.django.views import serve
 
 
 class StorageTests(SimpleTestCase):
@@ -113,6 +114,12 @@ class StorageTests(SimpleTestCase):
         ]:
             response = self.client.get(url, headers=headers)
             self.assertEqual((response.status_code, response.getvalue()), expected, headers)
+
+    def test_a_storage_chooses_how_long_browsers_keep_its_files(self):
+        name = self.storage.save("logo.png", ContentFile(b""))
+        for options, expected in [({}, "no-cache"), ({"max_age": "1h"}, "max-age=3600")]:
+            response = serve(RequestFactory().get("/"), name, [QuorateStorage(**options)])
+            self.assertEqual(response["Cache-Control"], expected)
 
     async def test_an_asynchronous_server_gets_a_file_in_pieces(self):
         await sync_to_async(self.storage.save)("large", ContentFile(bytes(2**20 + 1)))
