@@ -31,6 +31,11 @@ def _directory(path: str) -> dict[str, Any]:
     return {"name": path, "size": 0, "type": "directory"}
 
 
+def _fits(name: str) -> bool:
+    """Return whether an object can have a name, or one that begins with it."""
+    return len(name.encode(errors="replace")) <= objects.OBJECT_NAME_BYTES_MAX
+
+
 class QuorateFileSystem(AbstractFileSystem):
     """The buckets of a cluster. Paths are "/bucket/name". It can be pickled, and each process opens one client.
 
@@ -91,9 +96,9 @@ class QuorateFileSystem(AbstractFileSystem):
         if (path := self._strip_protocol(path)).count("/") == 1:
             return _directory(path)
         bucket, title, name = self._locate(path)
-        if (info := bucket.info(name)) is not None:
+        if _fits(name) and (info := bucket.info(name)) is not None:
             return _file(title, info)
-        if bucket.page(name + "/", limit=1).objects:
+        if _fits(name + "/") and bucket.page(name + "/", limit=1).objects:
             return _directory(path)
         raise FileNotFoundError(errno.ENOENT, "no such object or directory", path)
 
@@ -118,7 +123,7 @@ class QuorateFileSystem(AbstractFileSystem):
 
     def _entries(self, path: str) -> Iterator[dict[str, Any]]:
         (bucket, title, name), cursor = self._locate(path), None
-        while True:
+        while _fits(name + "/"):
             page = bucket.page(name and name + "/", delimiter="/", cursor=cursor)
             yield from (_file(title, info) for info in page.objects)
             yield from (_directory(f"/{title}/{folder[:-1]}") for folder in page.folders)

@@ -197,3 +197,13 @@ def test_a_gigabyte_needs_constant_memory(make_cluster):
     status = Path(f"/proc/{cluster.nodes[1].process.pid}/status").read_text().splitlines()
     print(f"peak memory of the client: {peak_mib} MiB; the node:", [one for one in status if one[:3] in ("VmH", "Rss")])
     assert peak_mib < 150
+
+
+def test_names_at_and_above_the_limit_are_looked_up_like_others(files):
+    longest = "/long/" + "é" * 160
+    assert not files.exists(longest)
+    files.pipe_file(longest, b"x")
+    assert (files.exists(longest), files.ls(longest, detail=False)) == (True, [longest])
+    assert not files.exists(longest + "x")
+    with pytest.raises(FileNotFoundError):
+        files.ls(longest + "x")
