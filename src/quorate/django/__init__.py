@@ -1,11 +1,15 @@
 """Backends for Django: this package for the database, `cache.QuorateCache` and `tasks.QuorateBackend`."""
 
-from typing import TYPE_CHECKING
+import functools
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 if TYPE_CHECKING:
     from quorate.api import SyncDatabase
 
-__all__ = ["client"]
+__all__ = ["client", "exactly_once"]
+
+_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def client() -> "SyncDatabase":
@@ -13,3 +17,24 @@ def client() -> "SyncDatabase":
     from quorate.django.locations import locate_service
 
     return locate_service("").client
+
+
+@overload
+def exactly_once(function: _F, /, *, using: str | None = None) -> _F: ...
+@overload
+def exactly_once(*, using: str | None = None) -> Callable[[_F], _F]: ...
+def exactly_once(function: Callable[..., Any] | None = None, /, *, using: str | None = None) -> Any:
+    """Declare that the rows of a function commit with the acknowledgement of the task, job, event or step that runs it.
+
+    If a worker cannot keep that promise, the call raises UsageError before the function begins. Outside of a worker,
+    this is `transaction.atomic`.
+
+    Args:
+        function: A plain `def`, or a method.
+        using: The alias of the database.
+    """
+    from quorate.django.handlers import declared
+
+    if function is None:
+        return functools.partial(declared, using=using)
+    return declared(function, using)

@@ -1,4 +1,4 @@
-"""Commits the decorator `atomic` of a task, a handler or a step together with the acknowledgement.
+"""Commits the block `exactly_once` or `atomic` of a task, a handler or a step together with the acknowledgement.
 
 From the beginning of that block until the handler returns, the thread has a connection on the handler's transaction.
 Django's commit there only keeps the rows for the worker, so the functions of `on_commit` are passed on with them.
@@ -9,27 +9,23 @@ the same decorators have committed.
 """
 
 import contextlib
-import contextvars
 import functools
 import inspect
 import logging
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
 
 from django.db import close_old_connections, connections, transaction
 
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts
+from quorate.services import attempts, handler_calls
 from quorate.sql import _joined_sources
 
 log = logging.getLogger("quorate.workers")
 
 T = TypeVar("T")
 
-# The blocks around the running handler, and what ends when it returns.
-_handler: Final[contextvars.ContextVar[tuple[Mapping[Any, list[str]], contextlib.ExitStack] | None]] = (
-    contextvars.ContextVar("quorate_atomic_handler", default=None)
-)
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
 _OWN_STATE: Final = (
     "connection",
@@ -47,9 +43,7 @@ def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Call
         block._recreate_cm = functools.partial(_entered, block)  # what a ContextDecorator enters at each call
 
     def call(*args: object, **options: object) -> T:
-        with contextlib.ExitStack() as ending:
-            ending.callback(_handler.reset, _handler.set((blocks, ending)))
-            result = function(*args, **options)
+        result = function(*args, **options)
         if inspect.iscoroutine(result):
             result.close()
             raise UsageError("`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it")
@@ -58,21 +52,82 @@ def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Call
     return call
 
 
+def declared(function: Callable[..., T], using: str | None) -> Callable[..., T]:
+    """Return a function with the decorator `exactly_once`."""
+    if not callable(function):
+        raise UsageError(
+            f'write @exactly_once or @exactly_once(using="alias") directly on a function, got {function!r}'
+        )
+    if inspect.isfunction(function) and function in handler_calls.registered:
+        raise UsageError(handler_calls.WRONG_ORDER % function.__name__)
+    late_kinds = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    if any(is_kind(function) for is_kind in late_kinds):
+        raise _runs_later(function)
+
+    @functools.wraps(function)
+    def call(*args: object, **options: object) -> T:
+        with _declared_block(call, transaction.atomic(using)):
+            result = function(*args, **options)
+            if inspect.iscoroutine(result) or inspect.isgenerator(result):
+                result.close()
+                raise _runs_later(function)
+            return result
+
+    return call
+
+
+def _runs_later(function: object) -> UsageError:
+    return UsageError(f"exactly_once needs a plain `def`, but the body of {function!r} would run after its block")
+
+
+def _declared_block(function: object, block: Any) -> Any:
+    """Return the context of one call of a function with `exactly_once`. Raise UsageError if it could be repeated."""
+    handler = handler_calls.running.get()
+    attempt = attempts.uncommitted()
+    if handler is None and attempt is None:  # no worker runs it
+        return block
+    wrapper = transaction.get_connection(block.using)
+    if not hasattr(wrapper, "_joining"):
+        reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django"'
+    elif not wrapper.settings_dict["AUTOCOMMIT"]:
+        reason = "its setting AUTOCOMMIT is off"
+    elif handler is None or attempt is None or handler.thread_id != threading.get_ident():
+        reason = "the function does not run in the thread of a handler that is a plain `def`"
+    elif not wrapper._is_joined and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
+        reason = "another transaction is open; put exactly_once around it"
+    else:
+        layers = handler.layers
+        above = layers[: layers.index(function)] if function in layers else layers
+        return _block_of_handler(block, handler_calls.modules_of(above), is_required=True)
+    raise UsageError(f"exactly_once cannot commit the database {wrapper.alias!r} with this handler: {reason}")
+
+
+def _entered(block: Any) -> contextlib.AbstractContextManager[None]:
+    handler = handler_calls.running.get()
+    return _block_of_handler(block, handler.blocks.get(block) if handler else None, is_required=False)
+
+
 @contextlib.contextmanager
-def _entered(block: Any) -> Iterator[None]:
-    handler, attempt, wrapper = _handler.get(), attempts.uncommitted(), transaction.get_connection(block.using)
+def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool) -> Iterator[None]:
+    """Run a block. `above` has the modules of the decorators above it, or is None if it is not the handler's own."""
+    handler = handler_calls.running.get()
+    attempt = attempts.uncommitted()
+    wrapper = transaction.get_connection(block.using)
     with contextlib.ExitStack() as joined:
         ending = None
+        decorators = []
         is_outermost = (
             hasattr(wrapper, "_joining") and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
         )
-        if handler and attempt and block in handler[0] and is_outermost and not wrapper._is_joined:
+        if handler and attempt and above is not None and is_outermost and not wrapper._is_joined:
             try:
                 joined.enter_context(_connection_on(attempt, wrapper))
-                ending = handler[1]
+                ending = handler.ending
+                decorators = above
             except _joined_sources.OtherClusterError as error:
+                if is_required:
+                    raise
                 _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
-        decorators = handler[0][block] if handler and ending else []
         if decorators:
             with wrapper.wrap_database_errors:
                 _joined_sources.await_commits(wrapper.connection, decorators)

@@ -159,29 +159,3 @@ def uncommitted() -> WorkAttempt | None:
     if attempt is None or attempt.work is None or attempt.fork_count != fork_count():
         return None
     return attempt if attempt.is_open or threading.get_ident() in attempt.thread_ids else None
-
-
-def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None = None) -> Callable[..., T]:
-    """Return a handler, or its `caller`. If it has Django's `atomic`, that block commits with the acknowledgement."""
-    layer: Any = getattr(function, "func", function)  # of a partial
-    # Each block, with the modules of the decorators above it.
-    blocks, above = dict[Any, list[str]](), list[str]()
-    while hasattr(layer, "__wrapped__"):
-        module = getattr(layer, "__globals__", {}).get("__name__", type(layer).__module__)
-        found = [cell.cell_contents for cell in layer.__closure__] if module == "contextlib" else []
-        if own := [one for one in found if "django.db.transaction" in (k.__module__ for k in type(one).__mro__)]:
-            blocks[own[0]] = sorted(above)
-        elif not module.startswith("quorate."):
-            above.append(module)
-        layer = layer.__wrapped__
-    plain = caller or function
-
-    def call(*args: object, **options: object) -> T:
-        """Pass the blocks to our backend, if one of them uses it. Django may not be configured before the call."""
-        found = (sys.modules["django.db.transaction"].get_connection(block.using) for block in blocks)
-        joined: Callable[..., T] = next(
-            (one._joining(plain, blocks) for one in found if hasattr(one, "_joining")), plain
-        )
-        return joined(*args, **options)
-
-    return call if blocks else plain

@@ -12,7 +12,17 @@ from quorate.api.blocking.queues import SyncJob, SyncQueue, in_thread
 from quorate.api.blocking.streams import SyncEvent, SyncStream
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services import Client, Queue, Span, Stream, check_handler, objects, payload_type, result_type
+from quorate.services import (
+    Client,
+    Queue,
+    Span,
+    Stream,
+    check_handler,
+    handler_calls,
+    objects,
+    payload_type,
+    result_type,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,6 +33,8 @@ def asynchronous(handler: Callable[..., object], twin: Callable[[Loop, Any], obj
     """Return an `async def` handler as it is, and for a plain one a handler that runs it in a thread."""
     if not callable(handler):
         raise UsageError(f"a handler must be a function, got {handler!r}")
+    if inspect.isfunction(handler):
+        handler_calls.registered.add(handler)
     if inspect.iscoroutinefunction(handler):
         return handler
     return in_thread(handler, lambda job: twin(BorrowedLoop(asyncio.get_running_loop()), job))

@@ -10,7 +10,17 @@ from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.api.blocking.store import SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
-from quorate.services import Consumer, Job, Queue, Span, Worker, attempts, batches, run_function, stop_on_sigterm
+from quorate.services import (
+    Consumer,
+    Job,
+    Queue,
+    Span,
+    Worker,
+    batches,
+    handler_calls,
+    run_function,
+    stop_on_sigterm,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -70,7 +80,7 @@ async def _start(
 
 def in_thread(handler: Callable[..., object], twin: Callable[[Any], object]) -> Callable[..., Awaitable[object]]:
     """Return an asynchronous handler that runs a plain one in a thread, with the `twin` of its job or event."""
-    function = attempts.with_atomic_rows(handler)
+    function = handler_calls.with_atomic_rows(handler)
 
     @functools.wraps(handler)
     async def handle(*jobs: object) -> object:

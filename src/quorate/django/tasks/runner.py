@@ -22,7 +22,7 @@ from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, p
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Fenced, QuorateError, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, is_final, objects, run_function
+from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, handler_calls, is_final, objects, run_function
 from quorate.services import workflows as _workflows
 from quorate.workers.app import App
 from quorate.workers.declared import AppQueue
@@ -147,7 +147,7 @@ class _Attempt:
         args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
         with attempts.ForkBoundary():
-            value = attempts.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
+            value = handler_calls.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
         progress.value = objects.encode_large(to_plain(task, RESULT, value, progress.exact), "the result")
 
     def _fail_after(self, error: BaseException) -> None:

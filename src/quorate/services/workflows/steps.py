@@ -9,8 +9,8 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast
 from quorate.client import Database, Transaction
 from quorate.client.transaction import current_work
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
-from quorate.services.attempts import with_atomic_rows
 from quorate.services.executor_calls import ExecutorCalls
+from quorate.services.handler_calls import with_atomic_rows
 from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
 from quorate.services.values import decode

@@ -4,6 +4,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
@@ -13,7 +14,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts
+from quorate.services import attempts, handler_calls
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.databases.joined_sources import joining
 
@@ -118,6 +119,9 @@ def exactly_once(source: object) -> Callable[[F], F]:
         raise UsageError("exactly_once needs an engine or a sessionmaker, as in @exactly_once(Session)")
 
     def decorate(function: F) -> F:
+        if inspect.isfunction(function) and function in handler_calls.registered:
+            logging.getLogger("quorate.workers").error(handler_calls.WRONG_ORDER, function.__name__)
+
         def call(*args: object, **options: object) -> object:
             with contextlib.ExitStack() as ending, _joining(source, ending):
                 return function(*args, **options)

@@ -1,9 +1,9 @@
-"""The background work of an order. None of it is idempotent: `atomic` commits its rows with the end of its job."""
+"""The background work of an order. None of it is idempotent: each function commits its rows with the end of its job."""
 
 from django.conf import settings
-from django.db import transaction
 from django.db.models import F
 
+from quorate.django import exactly_once
 from quorate.lab.demo.holds import maybe_wait
 from quorate.lab.demo.shop.models import Account, Order, Receipt
 from quorate.services import workflows
@@ -15,7 +15,7 @@ except ImportError:  # before Django 6
 
 
 @task
-@transaction.atomic
+@exactly_once
 def write_receipt(order_id: int) -> None:
     """Write the receipt of an order."""
     Receipt.objects.create(order_id=order_id)
@@ -23,7 +23,7 @@ def write_receipt(order_id: int) -> None:
 
 
 @workflows.step(attempts=100, delays=[1])
-@transaction.atomic
+@exactly_once
 def charge(order_id: int) -> None:
     """Move the price of an order from its buyer to the shop."""
     order = Order.objects.select_related("product").get(id=order_id)
@@ -33,7 +33,7 @@ def charge(order_id: int) -> None:
 
 
 @workflows.step(attempts=100, delays=[1])
-@transaction.atomic
+@exactly_once
 def ship(order_id: int) -> None:
     """Send the goods of an order."""
     Order.objects.filter(id=order_id).update(shipment_count=F("shipment_count") + 1)
