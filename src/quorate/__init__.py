@@ -11,6 +11,7 @@ Example:
 import sys
 from typing import TYPE_CHECKING, Any
 
+from quorate import shutdown
 from quorate.moved import OldPaths
 from quorate.version import __version__
 

@@ -22,6 +22,7 @@ from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.kernel.processes import hooks
 from quorate.runtime import following_context, real_env
 from quorate.services import Client
+from quorate.shutdown import closers
 
 if TYPE_CHECKING:  # `connect` does not load a server
     from quorate.server import Node, Server
@@ -100,7 +101,10 @@ async def open_member(
     with contextlib.ExitStack() as stack:
         if str(directory) == ":memory:":
             directory = tempfile.mkdtemp(prefix="quorate-")
-            stack.callback(weakref.finalize(stack, _remove_directory, directory, os.getpid()))
+            remove = stack.callback(functools.partial(_remove_directory, directory, os.getpid()))
+            weakref.finalize(stack, remove).atexit = False
+            closers.append(remove)
+            stack.callback(closers.remove, remove)
         config = Config(
             node=1,
             data=str(directory),

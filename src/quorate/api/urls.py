@@ -1,7 +1,5 @@
 """URLs of SQL databases and buckets, and the client that all connections with the same URL share."""
 
-import atexit
-import contextlib
 import os
 import threading
 from pathlib import Path
@@ -13,6 +11,7 @@ from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
+from quorate.shutdown import closers
 
 _SCHEME: Final = "quorate://"
 _OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "password", "request_timeout", "user")
@@ -88,13 +87,10 @@ def shared_client(url: str) -> SyncDatabase:
                 open_sync(location.directory) if is_embedded else connect_sync(location.cluster, **location.options)
             )
             _shared.clients[key] = client
-            if is_embedded:  # its node needs a thread pool, and those have ended when `atexit` calls its functions
-                with contextlib.suppress(RuntimeError):  # the program is ending already
-                    threading._register_atexit(client.close)  # type: ignore[attr-defined]
+            closers.append(_close_clients)  # after the entry of a temporary directory, so that it runs before it
         return client
 
 
-@atexit.register
 def _close_clients() -> None:
     while _shared.clients:
         _shared.clients.popitem()[1].close()

@@ -1,6 +1,5 @@
 """Finds the cluster and the name of a database, a cache or a task backend in the settings."""
 
-import atexit
 import functools
 import itertools
 import json
@@ -19,6 +18,7 @@ from quorate.common.slots import place_of
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks
+from quorate.shutdown import closers
 from quorate.sql import parse_url, shared_client
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
@@ -138,7 +138,7 @@ def _location_of(url: str, user: str, password: str, *, is_for_tests: bool) -> L
     except UsageError as cause:
         raise ImproperlyConfigured(str(cause)) from None
     location = Location(_SCHEME + address, {"user": "default", "password": password}, "", name)
-    atexit.register(location.client.close)  # before the store stops
+    closers.append(location.client.close)  # before the store stops
     return location
 
 

@@ -12,7 +12,6 @@ which the kernel releases when a process dies:
 """
 
 import asyncio
-import atexit
 import contextlib
 import fcntl
 import functools
@@ -27,6 +26,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.kernel.errors import QuorateError, UsageError
+from quorate.shutdown import closers
 
 _STOP_S_MAX: Final = 10.0
 
@@ -77,7 +77,7 @@ def address_of(directory_name: str) -> tuple[str, str]:
                     _start(directory, start)
             finally:
                 fcntl.flock(start, fcntl.LOCK_UN)  # another thread may have forked
-            atexit.register(_leave, directory, os.dup(users))
+            closers.append(functools.partial(_leave, directory, os.dup(users)))
             address, _, password = (directory / "shared.address").read_text(encoding="ascii").partition(" ")
             return address, password
     except OSError as cause:

@@ -1,12 +1,14 @@
 """Worker threads that all nodes of a process share, so that their number does not grow with groups and stores."""
 
 import os
+import sys
 import threading
 from collections.abc import Callable
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from typing import Final, ParamSpec, TypeVar
 
 from quorate.kernel.errors import ConfigError
+from quorate.shutdown import SerialExecutor
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,7 +25,7 @@ class Workers:
 
     def _forget(self) -> None:
         self._lock = threading.Lock()
-        self._user_counts: dict[ThreadPoolExecutor, int] = {}
+        self._user_counts: dict[SerialExecutor, int] = {}
 
     def take(self) -> Executor:
         """Return an executor that runs all its work in one thread, in order. Shut it down after use.
@@ -33,10 +35,8 @@ class Workers:
         """
         with self._lock:
             if len(self._user_counts) < self._count_max:
-                thread = ThreadPoolExecutor(1, thread_name_prefix=self._name)
-                try:
-                    thread.submit(int)  # starts it now, so that a checkpoint cannot fail for lack of a thread
-                    self._user_counts[thread] = 0
+                try:  # it starts now, so that a checkpoint cannot fail for lack of a thread
+                    self._user_counts[SerialExecutor(self._name)] = 0
                 except RuntimeError as cause:
                     if not self._user_counts:
                         raise no_thread(cause) from cause
@@ -44,7 +44,7 @@ class Workers:
             self._user_counts[thread] += 1
         return _Share(thread, self._release)
 
-    def _release(self, thread: ThreadPoolExecutor) -> None:
+    def _release(self, thread: SerialExecutor) -> None:
         with self._lock:
             user_count = self._user_counts.pop(thread, 1) - 1
             if user_count:
@@ -63,7 +63,7 @@ def no_thread(cause: RuntimeError) -> ConfigError:
 class _Share(Executor):
     """The work of one user of a thread."""
 
-    def __init__(self, thread: ThreadPoolExecutor, release: Callable[[ThreadPoolExecutor], None]) -> None:
+    def __init__(self, thread: SerialExecutor, release: Callable[[SerialExecutor], None]) -> None:
         self._thread = thread
         self._release = release
         self._is_shut_down = False
@@ -75,11 +75,11 @@ class _Share(Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
         """Wait for all submitted work, and give the thread back."""
-        if not self._is_shut_down:
+        if not self._is_shut_down and not sys.is_finalizing():  # by then, daemon threads no longer run
             self._is_shut_down = True
             try:
                 last = self._thread.submit(int)
-            except RuntimeError:  # the interpreter is exiting, and has already waited
+            except RuntimeError:  # this is a child of fork(), which lacks the thread
                 return
             last.result()
             self._release(self._thread)

@@ -20,6 +20,7 @@ from quorate.client import Transaction
 from quorate.services.attempts import WorkAttempt, latest
 from quorate.services.running import _threads, raise_instead_of_exit, run_function
 from quorate.services.stopping import Threads, worker_threads
+from quorate.shutdown import LastingPool
 
 log = logging.getLogger("quorate.workers")
 
@@ -92,7 +93,7 @@ class ExecutorCalls(WorkAttempt):
         """Return an executor in which a call never waits for those of other attempts."""
         if not self._ends:
             return _threads(os.getpid())
-        self._own_pool = self._own_pool or concurrent.futures.ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
+        self._own_pool = self._own_pool or LastingPool(_THREAD_COUNT_MAX, "handler")
         return self._own_pool
 
     def _start(self, run: _Run, executor: Any, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
@@ -118,7 +119,7 @@ class ExecutorCalls(WorkAttempt):
             else:
                 call.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end, end))
 
-        if executor is None or type(executor) is concurrent.futures.ThreadPoolExecutor:
+        if executor is None or type(executor) in (concurrent.futures.ThreadPoolExecutor, LastingPool):
             result = run(executor, guarded)
         else:  # it may have to pickle the function
             result = run(SimpleNamespace(submit=submit), function, *args)

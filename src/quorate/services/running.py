@@ -9,7 +9,6 @@ import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, cast
 
 from quorate.client import (
@@ -35,6 +34,7 @@ from quorate.kernel.errors import (
 )
 from quorate.services.attempts import latest
 from quorate.services.stopping import worker_threads
+from quorate.shutdown import LastingPool
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
@@ -150,11 +150,11 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
 
 
 @functools.cache
-def _threads(_process_id: int) -> ThreadPoolExecutor:
+def _threads(_process_id: int) -> LastingPool:
     """Return the pool of a process. The threads of its parent do not exist after fork()."""
     # Before Python 3.12.7, a child of such a thread would wait for itself at its end, and exit with an error.
     os.register_at_fork(after_in_child=getattr(concurrent.futures.thread, "_threads_queues", {}).clear)
-    return ThreadPoolExecutor(_THREAD_COUNT_MAX, "handler")
+    return LastingPool(_THREAD_COUNT_MAX, "handler")
 
 
 def _call(enter: Callable[[], None], function: Callable[[], object]) -> object:

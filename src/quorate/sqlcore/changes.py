@@ -69,7 +69,7 @@ class Changes:
         if self._descriptor is None:
             with tempfile.TemporaryFile(prefix="quorate-sql-") as file:
                 self._descriptor = os.dup(file.fileno())
-            weakref.finalize(self, os.close, self._descriptor)
+            weakref.finalize(self, os.close, self._descriptor).atexit = False
         for number, block in self._blocks.items():
             if os.pwrite(self._descriptor, block, number * BLOCK_BYTES) != BLOCK_BYTES:
                 raise OSError("there is no space for a large transaction")

@@ -16,6 +16,7 @@ from quorate.client import binding as forks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
 from quorate.services import refuse_in_workflow, running_loop
+from quorate.shutdown import LastingPool
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -61,6 +62,7 @@ class Loop:
     def _started(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
             loop = asyncio.new_event_loop()
+            loop.set_default_executor(LastingPool(thread_name_prefix="asyncio"))  # it looks up the names of hosts
             thread = threading.Thread(target=loop.run_forever, name="quorate", daemon=True)
             try:
                 thread.start()
