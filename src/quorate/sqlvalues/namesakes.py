@@ -3,10 +3,11 @@
 Schemas may contain calls of SQLite's. Where that one can compute the result, the template still calls it.
 """
 
+import re
 from typing import Final
 
 from quorate.sqlvalues.array_text import dumped, flattened, shape_of, unpacked
-from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.signatures import SIGNATURES, declare, function
 from quorate.sqlvalues.types import sql_error
 
 # SQLite cuts off the high bits of a code point above 10FFFF, so such an escape is replaced with one that it refuses.
@@ -20,6 +21,26 @@ for _type, _number in {"float8": "{0}", "int4": "{0}", "int8": "{0}", "numeric":
     declare(f"cosh({_type}) -> float8", f"cosh({_number})")
 # Outside of its domain, SQLite's gives NULL. The second argument then fails with "value out of range".
 declare("atanh(float8) -> float8", "coalesce(atanh({0}), pg_float4(sign({0}) * 1e300))")
+
+
+@function("internal_char(text) -> text", "internal_char(int4) -> text", is_storable=False)
+def _internal_char(value: str | int) -> str:
+    """Convert to the type "char", which is one byte, and return the text that PostgreSQL prints for it."""
+    if isinstance(value, int):
+        if not -128 <= value < 128:
+            raise sql_error("22003", f'{value} is out of range for the type "char"')
+        byte = value % 256
+    elif re.fullmatch(r"\\[0-7]{3}", value):
+        byte = int(value[1:], 8) % 256
+    else:
+        byte = (value.encode() or b"\0")[0]
+    if byte >= 128:
+        return f"\\{byte:o}"
+    return chr(byte).rstrip("\0")
+
+
+# It is called only for a cast, whose result has the first word as its name.
+SIGNATURES["char of one byte"] = SIGNATURES.pop("internal_char")
 
 
 def _pairs(first: str, second: str | None) -> list[tuple[str | None, str | None]]:

@@ -37,3 +37,41 @@ def test_a_time_with_contradictory_or_unsigned_parts_is_refused(pair):
 def test_an_empty_match_that_postgresql_may_overlook_is_refused(pair):
     assert [outcome(one, r"SELECT 'z' ~ '(y?)$|^\1'") for one in pair] == ["error 0A000", "[(False,)]"]
     assert differences(pair, r"SELECT 'zy' ~ '(y)$|^\1', 'ab' ~ '(a)\1|$', 'b' ~ '(a)?b\1'") == []
+
+
+def test_operators_bind_as_in_postgresql(pair):
+    script = """
+        SELECT NULL IS TRUE = false, NULL IS FALSE IN (false), NULL IS NOT TRUE::int, false IS TRUE || '!'
+        SELECT NOT NULL IS TRUE, 1 = 1 IS TRUE IS NOT FALSE, 1 IS NULL = false, true IS DISTINCT FROM true = false
+        SELECT +'1.50', + 2.0, -3::int ^ 2, 2 ^ 3 ^ 2, @ -5 + 3, ~1 + 2, 1 # 3 & 2, 1 << 2 + 1
+        SELECT 'a' || 'b' ILIKE 'AB', 'ab' ~ 'a' || 'b', 'a' NOT ILIKE ALL(ARRAY['c', NULL])
+        SELECT '[1, 2]'::jsonb -> 0 + 1, '[1, 2]'::jsonb ->> -1 || '!', -(ARRAY[4])[1], (ARRAY[4, 5, 6])[2:]"""
+    assert differences(pair, script) == []
+    assert repr(pair[0].execute("SELECT +?, +?, +?", ["1.50", 2, None]).fetchone()) == "(1.5, 2, None)"
+
+
+def test_a_literal_can_follow_any_spelling_of_its_type(pair):
+    script = """
+        SELECT double precision '1.5', numeric(4, 1) '1.25', character varying(2) 'abc', char(2) 'abc', char 'abc'
+        SELECT timestamp(0) without time zone '2024-03-01 10:00:00.6', date('2024-03-01'), text(1)"""
+    assert differences(pair, script) == []
+
+
+def test_the_internal_char_is_one_byte(pair):
+    script = r"""
+        SELECT 'word'::"char", 66::"char", (-3)::"char", 'é'::"char", CAST('\102' AS pg_catalog."char")::text
+        SELECT length(word::"char") FROM (VALUES (''), (' '), (NULL)) AS words (word)
+        !SELECT 300::"char"
+        CREATE TABLE grade (mark "char" DEFAULT '1'::"char" CHECK (mark <> 'f'::"char"))
+        INSERT INTO grade DEFAULT VALUES RETURNING mark"""
+    assert differences(pair, script) == []
+    assert outcome(pair[0], """SELECT '7'::"char"::int""") == "error 0A000"
+
+
+def test_a_table_without_columns_shows_none(pair):
+    script = """
+        CREATE TABLE bare ()
+        INSERT INTO bare DEFAULT VALUES
+        SELECT 1.5, *, true FROM bare"""
+    assert differences(pair, script) == []
+    assert [one.execute("SELECT * FROM bare").fetchall() for one in pair] == [[()], [()]]

@@ -54,8 +54,6 @@ def test_each_form_of_each_shared_name_has_the_answer_of_postgresql_or_an_error(
     listed = sql.execute("SELECT name FROM pragma_function_list UNION SELECT name FROM pragma_module_list")
     # SQLite lists these table functions only after their first use.
     names = [name for (name,) in listed] + ["json_each", "jsonb_each", "json_tree", "jsonb_tree"]
-    # Without quotes these are keywords of PostgreSQL, and cannot be called.
-    names = [name for name in names if name not in ("char", "time")]
     wrong = []
     answered = set()
     for name, is_window, types in peer.execute(FORMS, {"names": names}).fetchall():

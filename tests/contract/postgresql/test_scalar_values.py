@@ -116,6 +116,7 @@ def forms(*roles):
         modules = " ".join(one.function.__module__ if one else "connection" for one in called)
         if (
             is_scalar
+            and name != "char of one byte"  # it has no name in SQL; see test_handwritten.py
             and (form.arguments or name == "pi")
             and not re.search("json|array|search|trigram|term|connection", modules)
         ):

@@ -38,7 +38,7 @@ def is_ambiguous(name: str, arguments: Sequence[Value]) -> bool:
 
     PostgreSQL refuses these calls. It also refuses `due + '1 day'` and `NULL + NULL`, which can only mean one thing.
     """
-    if name not in _ARITHMETIC:
+    if name not in _ARITHMETIC or (name == "+" and len(arguments) == 1):
         return False
     types = {one.type.name for one in arguments}
     if types != {UNKNOWN.name} and (name, types) != ("+", {UNKNOWN.name, "date"}):

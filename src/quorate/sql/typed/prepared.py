@@ -16,6 +16,7 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import refuse_bit_string
@@ -106,6 +107,11 @@ class Prepared:
             return tuple(values)
 
         self.decode: Callable[[Any], Any] | None = decoded if decoders else None
+        # SQLite needs a column even in a table that has none, and `*` finds it.
+        shown = [at for at, one in enumerate(compiled.columns) if one.name != NO_COLUMN]
+        if len(shown) < len(self.columns):
+            self.columns = tuple(self.columns[at] for at in shown)
+            self.decode = lambda row: tuple(map(decoded(row).__getitem__, shown))
         if parsed.explanation:
             names = ["QUERY PLAN"] if parsed.explanation == "explain" else ["id", "parent", "notused", "detail"]
             self.columns, self.decode = tuple((name, DYNAMIC.name) for name in names), lambda row: row[-len(names) :]

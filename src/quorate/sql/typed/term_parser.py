@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
 from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
@@ -46,6 +46,7 @@ _FRAME_WORDS: Final = (
     *("rows", "range", "groups", "between", "and", "unbounded", "preceding", "following", "current row"),
     *("exclude", "group", "ties", "no others"),
 )
+_ONE_BYTE: Final = "char of one byte"
 _UNITS: Final = ("year", "month", "day", "hour", "minute", "second")
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 QUERY_STARTS: Final = ("select", "with", "values")
@@ -66,6 +67,17 @@ def refuse_bit_string(term: Term) -> None:
         term = term.operands[1]
     if isinstance(term, Constant) and isinstance(term.value, bytes):
         raise unsupported("a bit string", r"for bytes, write CAST('\x1f' AS bytea)")
+
+
+def _as_one_byte(term: Term) -> nodes.Cast:
+    """Convert to the internal type "char". For a letter that is the same as char(1), which schemas can store."""
+    if isinstance(term, Constant) and isinstance(term.value, str) and term.value.isascii() and term.value.isalpha():
+        return nodes.Cast(term, SqlType("bpchar", (1,)), "char")
+    return nodes.Cast(FunctionCall(_ONE_BYTE, [term]), SqlType("text"))
+
+
+def _is_one_byte(term: Term) -> bool:
+    return isinstance(term, nodes.Cast) and isinstance(term.term, FunctionCall) and term.term.name == _ONE_BYTE
 
 
 class TermParser(Reader, ABC):
@@ -125,6 +137,8 @@ class TermParser(Reader, ABC):
         word = self.expect("is not", "is", "isnull", "notnull")
         if word.endswith("null") or self.take("null", "unknown"):
             return Operation("is not null" if "not" in word else "is null", [left])
+        if truth := self.take("true", "false"):  # the test ends here, whatever operator follows
+            return Operation(word, [left, Constant(_CONSTANTS[truth])])
         is_negated = ("not" in word) != bool(self.take("distinct from"))
         return Operation("is not" if is_negated else "is", [left, self.expression(_COMPARISON)])
 
@@ -178,6 +192,10 @@ class TermParser(Reader, ABC):
         start, target = self.place, self.type()
         if target.name in ("text", "bpchar"):
             refuse_bit_string(term)
+        if _is_one_byte(term) and target.name not in ("text", "bpchar"):
+            raise unsupported(f'a cast from "char" to {target}', "use ascii()")
+        if self.words[self.place - 1] == '"char"':
+            return _as_one_byte(term)
         return nodes.Cast(term, target, Reader(self.source(start)).table_name() if target.element == DYNAMIC else "")
 
     def _parenthesized(self) -> list[Term]:
@@ -203,7 +221,10 @@ class TermParser(Reader, ABC):
             term = self.expression(_SIGN if word in "+-" else _SUM)
             if word == "-" and isinstance(term, Constant) and type(term.value) is int:
                 return Constant(-term.value)
-            return term if word == "+" else Operation(word, [term])
+            may_be_text = isinstance(term, nodes.Parameter) or (
+                isinstance(term, Constant) and isinstance(term.value, str)
+            )
+            return term if word == "+" and not may_be_text else Operation(word, [term])
         return nodes.Star() if self.take("*") else self._literal(word)
 
     def _literal(self, word: str) -> Term:
@@ -249,7 +270,7 @@ class TermParser(Reader, ABC):
             term = self._array()
         elif word in ("interval", "date", "time", "timestamp", "timestamptz") and self._has_bare_value():
             term = nodes.Cast(Constant(None) if self.take("null") else self._parameter(), SqlType(word))
-        elif self.is_string or self.take("with time zone", "without time zone"):
+        elif self.is_string or (word in TYPE_NAMES and self._has_literal_after_type()):
             self.place = start
             term = self._typed_literal()
         elif self.take("(") and (term := self._special_call(word)):
@@ -262,9 +283,25 @@ class TermParser(Reader, ABC):
         """Return whether NULL or a parameter follows. Before an operand, `?` is the operator of jsonb."""
         return self.word == "null" or (self.word == "?" and not self.peek().startswith(("'", "?", "&")))
 
+    def _has_literal_after_type(self) -> bool:
+        """Return whether the rest of a type and a text follow, as in `numeric(4, 1) '2.5'`."""
+        start = self.place
+        self.take("precision", "varying")
+        if self.take("("):
+            while self.word.isdigit() or self.word == ",":
+                self.place += 1
+            if not self.take(")"):
+                self.place = start
+        self.take("with time zone", "without time zone")
+        has_literal = self.is_string
+        self.place = start
+        return has_literal
+
     def _typed_literal(self) -> Term:
         term = self._cast(value := Constant(None))
-        if term.type.name == "bpchar":  # unlike in a cast, the length is not 1 by default
+        if (
+            term.type.name == "bpchar" and self.words[self.place - 1] != ")"
+        ):  # unlike in a cast, the length is not 1 by default
             term.type = SqlType("bpchar")
         value.value = self.string()
         if value.value.lstrip("+-").isdigit() and (unit := self.take(*_UNITS)):
@@ -329,7 +366,16 @@ class TermParser(Reader, ABC):
             if self.take("*"):
                 return nodes.Star(name)
             table, name = name, self.name()
-        return self._call(name) if self.word == "(" else nodes.Reference(table, name)
+        if self.word != "(":
+            return nodes.Reference(table, name)
+        # PostgreSQL takes these two keywords as functions only in quotes or after a schema. Bare, they are SQLite's.
+        is_bare = not table and self.words[self.place - 1] == name
+        call = self._call(name)
+        if name == "char" and not is_bare and len(call.arguments) == 1:
+            return _as_one_byte(call.arguments[0])
+        if name == "time" and not is_bare and len(call.arguments) == 2:
+            raise unsupported("the function time with a precision", "write CAST(value AS time(0))")
+        return call
 
     def _call(self, name: str) -> FunctionCall:
         self.expect("(")

@@ -21,7 +21,7 @@ from quorate.sqlcore import Tokens, folded, quoted
 _OF_TABLE: Final = ("constraint", "primary", "unique", "check", "foreign")
 _OF_COLUMN: Final = (*_OF_TABLE, "references", "not", "null", "default", "collate", "generated", "as")
 # SQLite has no table without columns.
-_PLACEHOLDER: Final = "quorate_no_column"
+NO_COLUMN: Final = "quorate_no_column"
 
 
 class _TableReader:
@@ -35,7 +35,7 @@ class _TableReader:
         for start, end in tokens.items(3):
             if tokens[start] in _OF_TABLE:
                 self._read_clauses("", start, end)
-            elif tokens[start] != _PLACEHOLDER:
+            elif tokens[start] != NO_COLUMN:
                 self._read_column(start, end)
 
     def _text(self, start: int, end: int) -> str:
@@ -185,7 +185,7 @@ def read_view(text: str) -> TableDefinition:
 
 def table_text(table: TableDefinition) -> str:
     """Return what follows CREATE TABLE."""
-    items = [*map(_column_text, table.columns)] or [_PLACEHOLDER]
+    items = [*map(_column_text, table.columns)] or [NO_COLUMN]
     items += [_constraint_text(one) for one in table.constraints if one.index is None]
     name = noted(table.name, TableDefinition("", comment=table.comment, is_typed=table.is_typed))
     return f"{name} (\n  " + ",\n  ".join(items) + f"\n) {table.stored}".rstrip()
