@@ -19,7 +19,8 @@ CREATE INDEX ON team USING gin (tags);
 CREATE TABLE member (id serial PRIMARY KEY, team int REFERENCES team ON DELETE CASCADE ON UPDATE CASCADE, n int);
 CREATE TABLE node (id int PRIMARY KEY, up int REFERENCES node ON DELETE CASCADE ON UPDATE CASCADE,
   team int REFERENCES team ON DELETE CASCADE);
-CREATE TABLE pin (id int PRIMARY KEY, node int REFERENCES node DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE pin (id int PRIMARY KEY, node int REFERENCES node DEFERRABLE INITIALLY DEFERRED,
+  member int REFERENCES member ON UPDATE RESTRICT DEFERRABLE);
 CREATE VIEW total AS SELECT count(*) AS n, sum(budget) AS budget FROM team;
 CREATE VIEW outer_total AS SELECT * FROM total
 """
@@ -42,6 +43,7 @@ SCRIPTS = [
     "INSERT INTO pin VALUES (1, 3); DELETE FROM node WHERE id = 1",
     "INSERT INTO pin VALUES (1, 3); DELETE FROM node WHERE id = 1; INSERT INTO node VALUES (3)",
     "INSERT INTO pin VALUES (1, 3); SET CONSTRAINTS ALL IMMEDIATE; DELETE FROM node WHERE id = 1",
+    "INSERT INTO pin VALUES (1, NULL, 11); SET CONSTRAINTS ALL DEFERRED; UPDATE member SET id = -id; DELETE FROM pin",
     "TRUNCATE team CASCADE",
     "TRUNCATE node, pin",
     # Subqueries that choose the rows and their values
@@ -68,6 +70,13 @@ SCRIPTS = [
     "UPDATE member m SET n = 0 RETURNING (SELECT name FROM team member WHERE member.id = m.team)",
     "UPDATE team SET budget = 0 RETURNING name < 'B', name BETWEEN 'a' AND 'f', name LIKE 'B%'",
     THREE + "name = excluded.name RETURNING id, EXISTS (SELECT 1 FROM team t WHERE t.id = team.id)",
+    "UPDATE member m SET n = 0 RETURNING (SELECT count(*) FROM node member WHERE member.team = m.team)",
+    (
+        "WITH r AS (SELECT id, (random() * 1e9)::int AS n FROM member) UPDATE member m SET n = r.n FROM r "
+        "WHERE r.id = m.id RETURNING m.n = (SELECT n FROM r WHERE id = m.id); UPDATE member SET n = 0"
+    ),
+    "WITH c AS (SELECT *, random() FROM team) " + THREE + "budget = 0 RETURNING (SELECT sum(budget) FROM c)",
+    "WITH c AS (SELECT *, random() FROM node) DELETE FROM node RETURNING (SELECT count(*) FROM c)",
     # FROM and USING
     "UPDATE member SET n = 0 FROM team WHERE team.id = team RETURNING *",
     "UPDATE member m SET id = m.id + 10 FROM member old WHERE old.id = m.id RETURNING old.id, m.id - old.n",
@@ -81,6 +90,7 @@ SCRIPTS = [
     "DELETE FROM node USING team t LEFT JOIN pin ON false WHERE t.id = team RETURNING *",
     "DELETE FROM member USING unnest(ARRAY[11, 13]) u WHERE id = u RETURNING u, n",
     "DELETE FROM member USING team RETURNING missing",
+    "DELETE FROM member USING team JOIN node USING (id) WHERE team.id = member.team RETURNING *",
     # Upserts
     UPSERT.format("(1, 'x'), (1, 'y')") + "name = excluded.name",
     UPSERT.format("(7, 'x'), (7, 'y')") + "name = excluded.name",

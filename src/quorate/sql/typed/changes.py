@@ -4,18 +4,18 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import walk
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.queries import compile_common
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
-from quorate.sql.typed.returning import compile_returning
+from quorate.sql.typed.returning import compile_returning, reads_changed_table
 from quorate.sql.typed.row_notes import IS_UNTOUCHED
 from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
-from quorate.sql.typed.tree_search import parts_of
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
 
@@ -49,6 +49,8 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     table, name = stored_table(change.target, outer)
     skipped = _skipped_exclusions(change, table)
     if skipped:  # each row is then a statement of its own
+        if effects.stale_in_returning:
+            raise reads_changed_table()
         effects = Effects()
     copies = _copies_for_conflicts(change, effects)
     prefix, outer = compile_common([*change.common, *copies], outer)
@@ -56,16 +58,20 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
     origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
-    where = f" WHERE {compile_filter(change.where, scope)}" if change.where else ""
-    returning = compile_returning(change, scope, effects)
+    conditions = [compile_filter(change.where, scope)] if change.where else []
+    returning = compile_returning(change, scope, effects, prefix)
+    # SQLite fills an item of WITH at its first use. These uses come before the first change.
+    counts = [f"SELECT count(*) FROM ({outer.rows(one.query).text()})" for one in copies]
+    conditions += [f"({query}) >= 0" for query in (*counts, *returning.note_common)]
+    where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
     source = ""
     if change.verb == "insert":
         filled, rows = _new_rows(change, table, outer)
         if skipped:
             marks = (f"{MARK}{number}{MARK}" for number, _ in enumerate(filled, len(scope.unit.types)))
             source, rows = f"{prefix}SELECT * FROM ({rows})", f"VALUES ({', '.join(marks)})"
-        for copy in copies:  # SQLite fills it at its first use
-            rows = f"SELECT * FROM ({rows}) WHERE (SELECT count(*) FROM ({outer.rows(copy.query).text()})) >= 0"
+        if where:
+            rows = f"SELECT * FROM ({rows}){where}"
         text = f"{verb} INTO {target} {_listed(filled)} {rows}{_conflicts(change, table, scope, skipped, effects)}"
     elif change.verb == "delete":
         if returning.note_match:
@@ -85,7 +91,7 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
         text = f"{verb} {target} SET {assignments}{origin}{where}"
     steps = None
     if returning.query:
-        steps = StepPlan(effects, prefix + returning.query, has_matches=bool(returning.note_match))
+        steps = StepPlan(effects, returning.query, has_matches=bool(returning.note_match))
     elif effects.late_links or (effects.rowid and _upserts_several_rows(change)):
         steps = StepPlan(effects)
     return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
@@ -218,9 +224,8 @@ def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: 
     if not conflict.assignments:
         return f" ON CONFLICT {target} DO NOTHING"
     existing = scope.sources[0]
-    if existing.name == "excluded" and any(
-        folded(one.table) == "excluded" for one in parts_of([conflict.assignments, conflict.where], nodes.Reference)
-    ):
+    references = (one for one in walk([conflict.assignments, conflict.where]) if isinstance(one, nodes.Reference))
+    if existing.name == "excluded" and any(folded(one.table) == "excluded" for one in references):
         raise sql_error("42P09", 'table reference "excluded" is ambiguous; give the table an alias')
     scope = scope.inner(_proposed_row(table))
     condition = compile_filter(conflict.where, scope) if conflict.where else ""

@@ -14,10 +14,10 @@ from typing import NamedTuple
 from quorate.sql.typed import nodes
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Effects
+from quorate.sql.typed.returning import named_tables
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sql.typed.tree_search import parts_of
 from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
 
 
@@ -35,6 +35,7 @@ class _Action(NamedTuple):
     parent: str
     child: str
     name: str
+    is_deferrable: bool
 
 
 def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
@@ -50,8 +51,8 @@ def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
     effects = Effects(rowid=_rowid_name(table))
     if _depend_on_timing(actions):
         effects = effects._replace(late_links=SchemaLinks(catalog))
-    returned = _read_tables(_named_tables(change.returning), change, catalog)
-    in_conflicts = sorted(_named_tables(change.conflicts))
+    returned = _read_tables(named_tables(change.returning), change, catalog)
+    in_conflicts = sorted(named_tables(change.conflicts))
     if not (effects.late_links or returned or in_conflicts):
         return effects
     changed = _with_triggered({folded(table.name), *(one.child for one in actions)}, catalog)
@@ -106,7 +107,7 @@ def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
                 name = key.on_update
             if name == "no action":
                 continue
-            actions.append(_Action(event.table, folded(child.name), name))
+            actions.append(_Action(event.table, folded(child.name), name, key.is_deferrable))
             caused = _Event(folded(child.name), frozenset(map(folded, key.columns)))
             if event.updated is None and name == "cascade":
                 caused = caused._replace(updated=None)
@@ -116,7 +117,10 @@ def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
 
 
 def _depend_on_timing(actions: list[_Action]) -> bool:
-    """Return whether actions lead back to an earlier table, or one of them changes what RESTRICT looks at."""
+    """Return whether actions lead back to an earlier table, or one of them changes what RESTRICT looks at.
+
+    SET CONSTRAINTS would also make SQLite defer RESTRICT, which PostgreSQL never does.
+    """
     order = TopologicalSorter[str]()
     for action in actions:
         order.add(action.child, action.parent)
@@ -125,7 +129,7 @@ def _depend_on_timing(actions: list[_Action]) -> bool:
     except CycleError:
         return True
     changed = {one.child for one in actions if one.name != "restrict"}
-    return any(one.name == "restrict" and one.child in changed for one in actions)
+    return any(one.name == "restrict" and (one.child in changed or one.is_deferrable) for one in actions)
 
 
 def _with_triggered(tables: set[str], catalog: Catalog) -> set[str]:
@@ -143,11 +147,6 @@ def _with_triggered(tables: set[str], catalog: Catalog) -> set[str]:
 # -- what it reads --------
 
 
-def _named_tables(part: object) -> set[str]:
-    """Return the folded names that follow FROM in a part of a tree."""
-    return {folded(one.origin) for one in parts_of(part, nodes.FromItem) if isinstance(one.origin, str)}
-
-
 def _tables_in(entry: SchemaEntry, catalog: Catalog) -> set[str]:
     """Return the tables and views that a view or a trigger names."""
     names = catalog.by_name.keys() & names_in(entry)
@@ -159,7 +158,7 @@ def _read_tables(names: Iterable[str], change: nodes.Change, catalog: Catalog) -
     tables = set()
     found = list(set(names))
     for name in found:
-        reached = _named_tables([one for one in change.common if folded(one.name) == name])
+        reached = named_tables([one for one in change.common if folded(one.name) == name])
         entry = catalog.by_name.get(name)
         if entry is not None and entry.kind == "view":
             reached |= _tables_in(entry, catalog)

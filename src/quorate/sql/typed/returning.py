@@ -5,17 +5,19 @@ enough, the write returns its rows as they are, and a second query computes the 
 """
 
 import sqlite3
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role, walk
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.queries import compile_items
 from quorate.sql.typed.relations import Effects
-from quorate.sql.typed.row_notes import NOTE_MATCH, RESULT_NUMBERS, RESULT_VALUE
+from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOTED_VALUE, RESULT
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import quoted
+from quorate.sqlcore import folded, quoted
 
 
 class Returning(NamedTuple):
@@ -27,10 +29,17 @@ class Returning(NamedTuple):
     # The second query; and the call that the write has to make for each match in FROM or USING, if that query needs it.
     query: str = ""
     note_match: str = ""
+    # Queries that the write has to run first. They note the rows of items of WITH, and return a count.
+    note_common: Sequence[str] = ()
 
 
-def compile_returning(change: nodes.Change, scope: Scope, effects: Effects) -> Returning:
-    """Compile the clause. The scope has the changed table, and then the sources of FROM or USING."""
+def reads_changed_table() -> Exception:
+    """Return the error for a write whose RETURNING cannot be shown the earlier rows."""
+    return unsupported("a subquery in RETURNING that reads the changed table", "run it as a statement of its own")
+
+
+def compile_returning(change: nodes.Change, scope: Scope, effects: Effects, common: str) -> Returning:
+    """Compile the clause. The scope has the changed table and then the other sources; `common` is the compiled WITH."""
     if not change.returning:
         return Returning([])
     target = scope.sources[0]
@@ -41,9 +50,12 @@ def compile_returning(change: nodes.Change, scope: Scope, effects: Effects) -> R
     seen_count = len(scope.unit.tables)
     columns = _of_changed_table(change, Scope(scope.unit, scope.outer, [changed]))
     if columns is None or effects.stale_in_returning:
-        return _by_second_query(change, scope, changed, effects, needs_matches=columns is None)
+        second = _by_second_query(change, scope, changed, effects, needs_matches=columns is None)
+        if _is_locking(change.common) or scope.unit.facts.has(change.common, Role.VOLATILE | Role.FOREIGN):
+            return _with_noted_common(second, change, scope)
+        return second._replace(query=common + second.query)
     if table in scope.unit.tables[seen_count:]:
-        raise unsupported("a subquery in RETURNING that reads the changed table", "run it as a statement of its own")
+        raise reads_changed_table()
     return Returning(columns, " RETURNING " + ", ".join(f"{one.sql} AS {quoted(one.name)}" for one in columns))
 
 
@@ -59,15 +71,45 @@ def _of_changed_table(change: nodes.Change, scope: Scope) -> list[Value] | None:
         raise
 
 
+def _is_locking(tree: object) -> bool:
+    return any(isinstance(one, nodes.Query) and one.locking for one in walk(tree))
+
+
+def _with_noted_common(second: Returning, change: nodes.Change, scope: Scope) -> Returning:
+    """Pass the items of WITH on to the second query. Computed again, they could have other rows."""
+    assert scope.outer is not None, "it has the items"
+    named = named_tables(change.returning)
+    items = []
+    notes = []
+    for name, (alias, columns) in scope.outer.common.items():
+        if name in named:
+            places = range(len(columns))
+            note = f"{NOTE_ROW}('{alias}', number, {', '.join(f'_{at}' for at in places)})"
+            notes.append(f"SELECT count({note}) FROM (SELECT row_number() OVER () - 1 AS number, * FROM {alias})")
+            values = ", ".join(f"{NOTED_VALUE}('{alias}', key, {at}) AS _{at}" for at in places)
+            items.append(f"{alias} AS MATERIALIZED (SELECT {values} FROM json_each({NOTED_NUMBERS}('{alias}')))")
+    if not items:
+        return second
+    return second._replace(query=f"WITH {', '.join(items)} {second.query}", note_common=notes)
+
+
+def named_tables(tree: object) -> set[str]:
+    """Return the folded names that follow FROM in a part of a statement."""
+    items = (one for one in walk(tree) if isinstance(one, nodes.FromItem))
+    return {folded(one.origin) for one in items if isinstance(one.origin, str)}
+
+
 def _by_second_query(
     change: nodes.Change, scope: Scope, changed: Source, effects: Effects, *, needs_matches: bool
 ) -> Returning:
     """Each row of that query has what the write returns, and then what it has noted of the match."""
+    if _is_locking(change.returning):
+        raise unsupported("FOR UPDATE in this RETURNING", "lock the rows in WITH")
     passed: list[str] = []
 
     def passed_on(column: Value) -> Value:
         passed.append(column.sql)
-        return column.renamed(f"{RESULT_VALUE}(quorate_result.key, {len(passed) - 1})")
+        return column.renamed(f"{NOTED_VALUE}('{RESULT}', {RESULT}.key, {len(passed) - 1})")
 
     if needs_matches:
         if not effects.rowid:
@@ -84,5 +126,5 @@ def _by_second_query(
         rowid = f"{quoted(scope.sources[0].qualifier)}.{effects.rowid}"
         note_match = f"{NOTE_MATCH}({', '.join([rowid, *passed[returned_count:]])})"
     columns = compile_items(change.returning, second)
-    query = f"SELECT {', '.join(one.sql for one in columns)} FROM json_each({RESULT_NUMBERS}()) AS quorate_result"
+    query = f"SELECT {', '.join(one.sql for one in columns)} FROM json_each({NOTED_NUMBERS}('{RESULT}')) AS {RESULT}"
     return Returning(columns, clause, query, note_match)

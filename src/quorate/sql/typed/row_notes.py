@@ -11,25 +11,30 @@ IS_UNTOUCHED: Final = "quorate_is_untouched"
 """Takes the rowid that an upsert is about to update. It fails if the statement has already written that row."""
 NOTE_MATCH: Final = "quorate_note_match"
 """Takes a rowid, and the values of the rows of FROM or USING that were joined with it. It returns true."""
-RESULT_NUMBERS: Final = "quorate_result_numbers"
-"""Returns the numbers of the rows that RETURNING is computed for, as JSON."""
-RESULT_VALUE: Final = "quorate_result_value"
-"""Takes one of these numbers and a place in that row."""
+NOTE_ROW: Final = "quorate_note_row"
+"""Takes the name of a list of rows, the number of its next row, and the values of that row."""
+NOTED_NUMBERS: Final = "quorate_noted_numbers"
+"""Takes the name of a list, and returns the numbers of its rows as JSON."""
+NOTED_VALUE: Final = "quorate_noted_value"
+"""Takes the name of a list, the number of a row and a place in that row."""
+RESULT: Final = "quorate_result"
+"""The list of the rows that RETURNING is computed for."""
 
 
 class RowNotes:
-    """Those of one engine. They are empty between statements."""
+    """Those of one engine."""
 
     def __init__(self, engine: apsw.Connection) -> None:
         # The rowid of each row that the statement itself has written → the one that it had before.
         self.written: dict[int, int] = {}
         self.matches: dict[int, Values] = {}
-        self.results: list[Values] = []
+        self.lists: dict[str, list[Values]] = {}
         functions: dict[str, Any] = {
             IS_UNTOUCHED: self._is_untouched,
             NOTE_MATCH: self._note_match,
-            RESULT_NUMBERS: lambda: str(list(range(len(self.results)))),
-            RESULT_VALUE: lambda number, place: self.results[number][place],
+            NOTE_ROW: self._note_row,
+            NOTED_NUMBERS: lambda name: str(list(range(len(self.lists.get(name, ()))))),
+            NOTED_VALUE: lambda name, number, place: self.lists[name][number][place],
         }
         for name, function in functions.items():
             engine.create_scalar_function(name, function, flags=apsw.SQLITE_DIRECTONLY)
@@ -43,7 +48,7 @@ class RowNotes:
         """Forget all rows."""
         self.written = {}
         self.matches = {}
-        self.results = []
+        self.lists = {}
 
     def _is_untouched(self, rowid: int) -> bool:
         if rowid in self.written:
@@ -52,6 +57,11 @@ class RowNotes:
                 "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicates from its rows",
             )
         return True
+
+    def _note_row(self, name: str, number: int, *values: Any) -> None:
+        rows = self.lists.setdefault(name, [])
+        if number == len(rows):  # SQLite may run the query that calls this a second time
+            rows.append(values)
 
     def _note_match(self, rowid: int, *values: Any) -> bool:
         self.matches[rowid] = values  # of several matches, SQLite's UPDATE also takes the last

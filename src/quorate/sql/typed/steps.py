@@ -16,12 +16,12 @@ from typing import Any, Final
 import apsw
 
 from quorate.sql.concurrent.driver import Driver
-from quorate.sql.concurrent.locking_clauses import without_clauses
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.connection_functions import ConnectionFunctions
 from quorate.sql.typed.referential_actions import ActionQueue
+from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import TERMS_PREFIX, ForeignKey, RowChange, Schema, folded, replay
@@ -51,6 +51,7 @@ class SteppedWrite:
     def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
         """See `Steps`. After an error, nothing has changed."""
         inverse: list[RowChange] = []
+        self._notes.clear()  # the driver may have tried the text alone, to find the rows that are in its way
         self._space.run("SAVEPOINT steps")
         try:
             with self._collecting(inverse), self._acting_late(), self._watching(self._notes.note_written):
@@ -146,11 +147,9 @@ class SteppedWrite:
     def _returned(self, rows: list[Any]) -> list[Any]:
         notes = self._notes
         if self._plan.has_matches:
-            notes.results = [row + notes.matches[notes.written[row[0]]] for row in rows]
-        else:
-            notes.results = rows
+            rows = [row + notes.matches[notes.written[row[0]]] for row in rows]
+        notes.lists[RESULT] = rows
         pieces = self._plan.returning.split(MARK)
         parameters = [self._values[int(number)] for number in pieces[1::2]]
-        # It repeats the WITH of the statement, which has already locked its rows.
-        query = without_clauses("?".join(pieces[::2]))
+        query = "?".join(pieces[::2])
         return self._engine.execute(*inlined(query, parameters)).fetchall()
