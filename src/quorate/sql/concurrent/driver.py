@@ -5,6 +5,7 @@ branch (`branches.py`). Anything else needs the turn of the database, as on a co
 """
 
 import sqlite3
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -94,7 +95,9 @@ class Driver:
         if self._is_joined:
             self._begin()
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():  # modules have lost their globals, and no thread can send a request; the leases expire
+            return
         if self.tx is not None:
             self.abandon("the connection was dropped")
         if self.companion is not None:

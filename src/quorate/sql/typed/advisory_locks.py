@@ -7,7 +7,6 @@ looks at the other, so of two that come together at least one sees the other. Co
 import asyncio
 import contextlib
 import math
-import sys
 from collections import Counter
 from typing import Final, NamedTuple
 
@@ -187,8 +186,6 @@ class AdvisoryLocks:
 
     def abandon(self, *, keeps_own: bool = False) -> None:
         """Give up all keys, or only those of the transaction, without waiting. Any thread may call it."""
-        if sys.is_finalizing():  # no thread is left to send a request; the leases expire
-            return
         self._counts, self._of_transaction = self._counts if keeps_own else Counter(), set()
         for key in [one for one in self._held if not self._counts[one]] if self else ():
             with contextlib.suppress(RuntimeError):  # the loop is closed
