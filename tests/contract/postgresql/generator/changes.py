@@ -22,11 +22,11 @@ def _free_columns(table):
     return [name for name in table.columns if name not in ("id", "code")]
 
 
-def stored_value(dice, type):
+def stored_value(dice, datatype):
     """Generate a value that gets its type from its column."""
     if dice.chance(0.15):
         return dice.choice(["NULL", "NULL", "DEFAULT"])
-    value = dice.choice(TYPES[type].values)
+    value = dice.choice(TYPES[datatype].values)
     if dice.chance(0.2):
         return sql("{}", Parameter(value, literal(value)), simpler=[literal(value)])
     return literal(value)
@@ -52,7 +52,9 @@ def _assignments(rows, table):
     types = [table.columns[name] for name in names]
     if rows.query_depth > 0 and rows.dice.chance(0.1):
         return sql("SET ({}) = {}", listed(names), queries.single_row(rows, types))
-    values = [term(rows, type) if rows.dice.chance(0.8) else stored_value(rows.dice, type) for type in types]
+    values = [
+        term(rows, datatype) if rows.dice.chance(0.8) else stored_value(rows.dice, datatype) for datatype in types
+    ]
     return sql("SET {}", some_of(sql("{} = {}", *pair) for pair in zip(names, values, strict=True)))
 
 
@@ -68,10 +70,10 @@ def _new_rows(scope, table, ids):
         values = listed([key, key, *(term(rows, table.columns[name]) for name in names)])
         return words(heading, "SELECT", values, f"FROM {origin.name} origin", where(rows), "ORDER BY origin.id LIMIT 3")
     rows = []
-    for id in dice.some(ids, 3):
+    for row_id in dice.some(ids, 3):
         types = [table.columns[name] for name in names]
-        values = [term(scope, type) if dice.chance(0.2) else stored_value(dice, type) for type in types]
-        rows.append(sql("({})", listed([id, id, *values])))
+        values = [term(scope, datatype) if dice.chance(0.2) else stored_value(dice, datatype) for datatype in types]
+        rows.append(sql("({})", listed([row_id, row_id, *values])))
     return words(heading, "VALUES", some_of(rows))
 
 
@@ -133,3 +135,19 @@ def delete_using(scope, table):
     origin = queries.source(scope, scope.dice.randint(1, 2))
     both = scope.seeing(rows.own + origin.qualified)
     return words("DELETE FROM", target, "USING", origin.sql, where(both, 1), optional(f"RETURNING {name}.*"))
+
+
+@change_form.add(1)
+def change_of_reference(scope, table):
+    """Add or remove a parent, a child or an orphan. A few of these in a row often break a key and then repair it."""
+    row_id = scope.dice.randint(1, 5)
+    parent = scope.dice.choice([1, 2, 0, 10, 10])
+    statements = [
+        f"INSERT INTO {table.name} (id, up) VALUES ({scope.dice.randint(11, 99)}, {parent})",
+        f"INSERT INTO {table.name} (id) VALUES ({parent}) ON CONFLICT DO NOTHING",
+        f"UPDATE {table.name} SET up = {parent} WHERE id = {row_id}",
+        f"UPDATE {table.name} SET up = NULL WHERE up = {parent}",
+        f"DELETE FROM {table.name} WHERE id = {row_id}",
+        f"DELETE FROM {table.name} WHERE up = {parent}",
+    ]
+    return scope.dice.choice(statements)

@@ -104,11 +104,11 @@ def inserted(scope):
 @with_effect.add(2)
 def in_change_of_one_row(scope):
     table, _ = _any_table(scope)
-    id = scope.dice.randint(1, 7)
+    row_id = scope.dice.randint(1, 7)
     statements = [
-        f"UPDATE {table} SET n = {NEXT} WHERE id = {id}",
-        f"INSERT INTO {table} (id, n) VALUES ({id}, {NEXT}) ON CONFLICT DO NOTHING",
-        f"INSERT INTO {table} (id, n) VALUES ({id}, {NEXT}) ON CONFLICT (id) DO UPDATE SET n = excluded.n + {NEXT}",
+        f"UPDATE {table} SET n = {NEXT} WHERE id = {row_id}",
+        f"INSERT INTO {table} (id, n) VALUES ({row_id}, {NEXT}) ON CONFLICT DO NOTHING",
+        f"INSERT INTO {table} (id, n) VALUES ({row_id}, {NEXT}) ON CONFLICT (id) DO UPDATE SET n = excluded.n + {NEXT}",
     ]
     return words(scope.dice.choice(statements), optional(f"RETURNING n, {NEXT}"))
 

@@ -7,7 +7,7 @@ from tests.contract.postgresql.generator import terms
 from tests.contract.postgresql.generator.fragments import ORDERED, listed, optional, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Forms, Operand, Relation, columns_of
 from tests.contract.postgresql.generator.terms import compound_term, condition, condition_form, sort_keys, term, where
-from tests.contract.postgresql.generator.vocabulary import COMPARISONS, TYPES
+from tests.contract.postgresql.generator.vocabulary import COMPARISONS, NARROWER, TYPES
 
 single_source = Forms()
 query_body = Forms()
@@ -25,23 +25,27 @@ class Source(NamedTuple):
 
     def unambiguous(self):
         names = [name for name, _ in self.star]
-        return {name: type for name, type in self.star if names.count(name) == 1}
+        return {name: datatype for name, datatype in self.star if names.count(name) == 1}
 
     def operands(self):
-        return self.qualified + tuple(Operand(name, type, name) for name, type in self.unambiguous().items())
+        return self.qualified + tuple(Operand(name, datatype, name) for name, datatype in self.unambiguous().items())
 
 
 def named(scope, types):
     """Return columns of these types. Their names are mostly those of the tables' columns, which they can hide."""
     columns = {}
-    for type in types:
-        free = [name for name in TYPES[type].column_names if name not in columns]
-        columns[scope.dice.choice([*free, scope.dice.name("c")])] = type
+    for datatype in types:
+        free = [name for name in TYPES[datatype].column_names if name not in columns]
+        columns[scope.dice.choice([*free, scope.dice.name("c")])] = datatype
     return columns
 
 
 def any_columns(scope):
     return named(scope, [scope.any_type() for _ in scope.dice.times(1, 3)])
+
+
+def _compatible(dice, datatype):
+    return dice.choice([datatype, datatype, *NARROWER.get(datatype, [])])
 
 
 # -- sources --------
@@ -116,7 +120,7 @@ def _joined(scope, left, right):
     else:
         text = words(left.sql, join, right.sql, "ON", _join_condition(scope, left, right, kind))
     star = [(name, dict(left.star)[name]) for name in merged]
-    star += [(name, type) for name, type in left.star + right.star if name not in merged]
+    star += [(name, datatype) for name, datatype in left.star + right.star if name not in merged]
     key = left.key + right.key if left.key and right.key else ()
     return Source(sql("{}", text, simpler=[left.sql, right.sql]), left.qualified + right.qualified, star, key)
 
@@ -130,6 +134,12 @@ def source(scope, count=None):
             return single_source(scope, dice.choice(scope.relations).name)
     if count == 1:
         return single_source(scope, dice.name("t"))
+    if dice.chance(0.08):
+        left = source(scope, count - 1)
+        right = function_rows(replace(scope, own=left.qualified), dice.name("t"))
+        template = dice.choice(["{} CROSS JOIN {}", "{} LEFT JOIN LATERAL {} ON true"])
+        text = sql(template, left.sql, right.sql, simpler=[left.sql])
+        return Source(text, left.qualified + right.qualified, left.star + right.star)
     if count > 2 and dice.chance(0.3):
         inner = source(scope, count - 1)
         return _joined(scope, source(scope, 1), inner._replace(sql=sql("({})", inner.sql)))
@@ -140,7 +150,7 @@ def source(scope, count=None):
 
 
 def items(scope, columns):
-    return some_of(words(term(scope, type), f"AS {name}") for name, type in columns.items())
+    return some_of(words(term(scope, datatype), f"AS {name}") for name, datatype in columns.items())
 
 
 def _with_windows(scope, key):
@@ -178,6 +188,16 @@ def grouped(scope, columns):
 
 
 @query_body.add(1)
+def grouped_by_key(scope, columns):
+    """Group by a primary key, which makes the other columns of its table usable. ORMs count children in this way."""
+    parent = stored(replace(scope, relations=scope.tables), scope.dice.name("t"))
+    origin = _joined(scope, parent, source(scope, 1))
+    rows = scope.seeing(origin.operands())
+    groups = replace(rows, own=(*parent.qualified, *(terms.aggregate(rows) for _ in range(4))))
+    return words("SELECT", items(groups, columns), "FROM", origin.sql, "GROUP BY", *parent.key)
+
+
+@query_body.add(1)
 def without_source(scope, columns):
     return words("SELECT", items(scope, columns), where(scope, 0.2))
 
@@ -199,11 +219,12 @@ def set_operation(scope, columns):
     if scope.query_depth <= 0:
         return None
     sides = []
-    for _ in range(2):
+    narrower = {name: _compatible(scope.dice, datatype) for name, datatype in columns.items()}
+    for side in scope.dice.sample([columns, narrower], 2):
         if scope.dice.chance(0.3):
-            sides.append(sql("({})", query(scope.for_subquery(), columns)))
+            sides.append(sql("({})", query(scope.for_subquery(), side)))
         else:
-            sides.append(query_body(scope.for_subquery(), columns))
+            sides.append(query_body(scope.for_subquery(), side))
     operator = scope.dice.choice(["UNION", "UNION ALL", "INTERSECT", "EXCEPT"])
     return sql("{} {} {}", sides[0], operator, sides[1], simpler=sides)
 
@@ -279,39 +300,39 @@ def single_row(scope, types):
 
 
 def _subquery(scope, types):
-    return query(scope.for_subquery(), named(scope, types))
+    return query(scope.for_subquery(), named(scope, [_compatible(scope.dice, one) for one in types]))
 
 
 @compound_term.add(1)
-def scalar_subquery(scope, type):
+def scalar_subquery(scope, datatype):
     if scope.query_depth <= 0:
         return None
-    return single_row(scope, [type])
+    return single_row(scope, [datatype])
 
 
 @compound_term.add(2)
-def aggregate_subquery(scope, type):
+def aggregate_subquery(scope, datatype):
     if scope.query_depth <= 0:
         return None
     inner = scope.for_subquery()
     origin = source(inner)
     inner = inner.seeing(origin.operands())
     value = terms.aggregate(inner)
-    if value.type != type:
+    if value.type != datatype:
         return None
     return sql("(SELECT {} FROM {})", value.sql, words(origin.sql, where(inner, 0.8)))
 
 
 @compound_term.add(2)
-def array_subquery(scope, type):
-    if scope.query_depth <= 0 or type != "array":
+def array_subquery(scope, datatype):
+    if scope.query_depth <= 0 or datatype != "array":
         return None
     return sql("ARRAY({} ORDER BY 1 LIMIT 4)", query_body(scope.for_subquery(), named(scope, ["int"])))
 
 
 @compound_term.add(6)
-def condition_as_value(scope, type):
-    if type != "bool":
+def condition_as_value(scope, datatype):
+    if datatype != "bool":
         return None
     return condition(scope.for_operand())
 
@@ -328,7 +349,7 @@ def membership(scope):
     if scope.query_depth <= 0:
         return None
     types = [scope.any_type() for _ in scope.dice.times(1, 2)]
-    row = listed(term(scope.for_operand(), type) for type in types)
+    row = listed(term(scope.for_operand(), datatype) for datatype in types)
     return sql("(({}) {} ({}))", row, scope.dice.choice(["IN", "NOT IN"]), _subquery(scope, types))
 
 
@@ -336,6 +357,6 @@ def membership(scope):
 def quantified(scope):
     if scope.query_depth <= 0:
         return None
-    type = scope.any_type()
+    datatype = scope.any_type()
     operator = words(scope.dice.choice(COMPARISONS), scope.dice.choice(["ANY", "ALL"]))
-    return sql("({} {} ({}))", term(scope.for_operand(), type), operator, _subquery(scope, [type]))
+    return sql("({} {} ({}))", term(scope.for_operand(), datatype), operator, _subquery(scope, [datatype]))

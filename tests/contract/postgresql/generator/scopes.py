@@ -65,7 +65,7 @@ class Operand(NamedTuple):
 
 def columns_of(relation, alias=None):
     alias = alias or relation.name
-    return tuple(Operand(f"{alias}.{name}", type, alias) for name, type in relation.columns.items())
+    return tuple(Operand(f"{alias}.{name}", datatype, alias) for name, datatype in relation.columns.items())
 
 
 @dataclass(frozen=True)

@@ -72,7 +72,7 @@ def _with_savepoint(dice, steps):
     return [*steps[:start], Step("SAVEPOINT s", Role.TEXT), *steps[start:end], ending, *steps[end:]]
 
 
-def _migration(scope):
+def _migration(scope, form=changes.change_form):
     """Define first, because PostgreSQL refuses to alter a table that has pending checks."""
     dice = scope.dice
     steps = []
@@ -80,10 +80,14 @@ def _migration(scope):
         steps.append(Step(definitions.alteration(scope, dice.choice(scope.tables)), Role.TEXT))
     if dice.chance(0.3):
         steps.append(Step("SET CONSTRAINTS ALL DEFERRED", Role.TEXT))
-    steps += [Step(changes.change(scope)) for _ in dice.times(1, 3)]
+    steps += [Step(changes.change(scope, form)) for _ in dice.times(1, 4)]
     if dice.chance(0.2):
         steps.append(Step("SET CONSTRAINTS ALL IMMEDIATE", Role.TEXT))
     return [Transaction(_with_savepoint(dice, steps), "COMMIT"), Transaction(_contents(scope))]
+
+
+def _references(scope):
+    return _migration(scope, changes.change_of_reference)
 
 
 def _effect(scope):
@@ -103,10 +107,10 @@ def _lock(scope):
 def _commented_statement(dice):
     text = spelling.quoted(dice, spelling.awkward_text(dice))
     name = '"' + spelling.awkward_text(dice)[:20].replace('"', '""') + '"'
-    id = dice.randint(1, 3)
+    row_id = dice.randint(1, 3)
     statements = [
-        ["INSERT", "INTO log (id, note) VALUES (", id, ",", text, ")"],
-        ["UPDATE", "log SET note =", text, "WHERE", f"id = {id}"],
+        ["INSERT", "INTO log (id, note) VALUES (", row_id, ",", text, ")"],
+        ["UPDATE", "log SET note =", text, "WHERE", f"id = {row_id}"],
         ["DELETE", "FROM log", "WHERE note =", text],
         ["SELECT", text, "AS", name],
         ["INSERT", f"INTO a (id) VALUES ({dice.randint(3, 12)})"],  # this can fail, and then undoes the whole text
@@ -139,7 +143,8 @@ TOPICS = {
     "changes": Topic(_change, key_share=0.2),
     "upserts": Topic(_upsert, query_depth=0, index_count=3),
     "cascades": Topic(_change, key_share=1, index_count=1),
-    "migrations": Topic(_migration, query_depth=0, key_share=0.9, orphan_share=0.6, index_count=1),
+    "migrations": Topic(_migration, query_depth=0, key_share=0.7, orphan_share=0.3, index_count=1),
+    "orphans": Topic(_references, query_depth=0, key_share=1, orphan_share=0.8, index_count=1),
     "effects": Topic(_effect, index_count=1),
     "locks": Topic(_lock, key_share=0.3, index_count=1),
     "texts": Topic(_text, query_depth=0, index_count=0),
@@ -160,7 +165,8 @@ def _schema(scope, topic):
         if dice.chance(topic.key_share):
             steps.append(Step(definitions.foreign_key(dice, table, has_orphans=has_orphans), Role.TEXT))
     for _ in range(topic.index_count):
-        steps.append(Step(definitions.create_index(dice, dice.choice(scope.tables)), Role.INDEX))
+        table = dice.choice(scope.tables)
+        steps.append(Step(definitions.create_index(dice, table), Role.INDEX))
     return steps
 
 

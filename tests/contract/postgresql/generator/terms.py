@@ -21,39 +21,36 @@ def literal(value):
     return plainly_quoted(str(value))
 
 
-def _typed_literal(value, type):
-    if type in ("int", "bool", "text"):
+def _typed_literal(value, datatype):
+    if datatype in ("int", "bool", "text"):
         return literal(value)
-    return f"CAST({literal(value)} AS {TYPES[type].sql})"
+    return f"CAST({literal(value)} AS {TYPES[datatype].sql})"
 
 
-def constant(scope, type):
+def constant(scope, datatype):
     if scope.dice.chance(0.05):
-        return f"CAST(NULL AS {TYPES[type].sql})"
-    value = scope.dice.choice(TYPES[type].values)
-    written = _typed_literal(value, type)
+        return f"CAST(NULL AS {TYPES[datatype].sql})"
+    value = scope.dice.choice(TYPES[datatype].values)
+    written = _typed_literal(value, datatype)
     if scope.dice.chance(0.75):
         return written
     # psycopg sends a text without a type, and a small integer as a smallint.
-    if type in ("int", "text", "json", "array"):
-        return sql("CAST({} AS {})", Parameter(value, literal(value)), TYPES[type].sql, simpler=[written])
+    if datatype in ("int", "text", "json", "array"):
+        return sql("CAST({} AS {})", Parameter(value, literal(value)), TYPES[datatype].sql, simpler=[written])
     return sql("{}", Parameter(value, written), simpler=[written])
 
 
-def leaf(scope, type):
+def leaf(scope, datatype):
     for operands, share in ((scope.outer, 0.25), (scope.own, 0.8)):
-        fitting = [one for one in operands if one.type == type]
+        fitting = [one for one in operands if one.type == datatype]
         if fitting and scope.dice.chance(share):
             return scope.dice.choice(fitting).sql
-    return constant(scope, type)
+    return constant(scope, datatype)
 
 
-def term(scope, type):
-    if scope.term_depth > 0 and scope.dice.chance(0.4):
-        made = compound_term(scope, type)
-    else:
-        made = leaf(scope, type)
-    return sql("{}", made, simpler=[_typed_literal(TYPES[type].values[0], type)])
+def term(scope, datatype):
+    form = compound_term if scope.term_depth > 0 and scope.dice.chance(0.4) else leaf
+    return sql("{}", form(scope, datatype), simpler=[_typed_literal(TYPES[datatype].values[0], datatype)])
 
 
 def condition(scope):
@@ -71,14 +68,14 @@ def _fields(template):
 
 
 @compound_term.add(10)
-def function(scope, type):
-    template = entry_for(scope.dice, vocabulary.FUNCTIONS, type)
-    common = type if template in vocabulary.FUNCTIONS["T"] else scope.any_type()
+def function(scope, datatype):
+    template = entry_for(scope.dice, vocabulary.FUNCTIONS, datatype)
+    common = datatype if template in vocabulary.FUNCTIONS["T"] else scope.any_type()
     types = [field.replace("T", common) for field in _fields(template)]
     if not set(types) <= {*scope.types, common}:
         return None
     operands = [term(scope.for_operand(), one) for one in types]
-    return sql(template, *operands, simpler=[one for one, its in zip(operands, types, strict=True) if its == type])
+    return sql(template, *operands, simpler=[one for one, its in zip(operands, types, strict=True) if its == datatype])
 
 
 @condition_form.add(4)
@@ -129,16 +126,16 @@ def sort_keys(dice, keys):
     return listed(words(key, optional(dice.choice(directions))) for key in keys)
 
 
-def _narrowed(call, type, through=None):
+def _narrowed(call, datatype, through=None):
     """Return a call as an operand. Counts and sums are bigints, which not every function takes."""
-    if type == "int":
+    if datatype == "int":
         call = sql("CAST({} AS int)", call, simpler=[call])
-    return Operand(call, type, through)
+    return Operand(call, datatype, through)
 
 
 def _aggregate_call(scope, table):
     argument = varying(scope)
-    template, type = entry_for(scope.dice, table, argument.type)
+    template, datatype = entry_for(scope.dice, table, argument.type)
     call = sql(template, argument.sql, argument.sql)
     # In a subquery, an aggregate belongs to the query whose columns it has. So one without a column cannot go there.
     through = argument.through if _fields(template) else None
@@ -146,7 +143,7 @@ def _aggregate_call(scope, table):
         columns = [one for one in scope.own if isinstance(one.sql, str)]  # FILTER cannot contain an aggregate
         call = words(call, optional("FILTER (WHERE {})", condition(scope.seeing(columns).local())))
         through = None
-    return Operand(call, type.replace("T", argument.type), through)
+    return Operand(call, datatype.replace("T", argument.type), through)
 
 
 def aggregate(scope):

@@ -5,7 +5,7 @@ because the plan decides for which rows it is computed. Neither may it show the 
 whether 1.0 or 1.00 stands for both in a group.
 """
 
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import NamedTuple
 
@@ -24,6 +24,8 @@ TYPES = {
     "text": Type("text", ["label", '"a;b"'], ["ash", "Ash", "birch", "Éva", "", "10", "9", "ash tree", "it's; --"]),
     "decimal": Type("numeric(12, 2)", ["price", "cost"], [*map(Decimal, ["1.00", "2", "0.10", "-2.5", "10.25", "9.99"])]),
     "wide": Type("numeric", ["amount", "total"], [*map(Decimal, ["1.0", "1.00", "2", "10", "-0.5", "9.000000000000000001"])]),
+    "float": Type("float8", ["weight", "score"], [0.5, 1.0, 2.0, -1.25, 10.0]),  # their sums are exact in any order
+    "span": Type("interval", ["took", "gap"], [timedelta(days=2), timedelta(hours=10), timedelta(hours=9), timedelta(0)]),
     "json": Type("jsonb", ["data", "extra"], ['{"a": 1}', '{"a": 1, "b": "ash"}', '{"a": [2]}', "[1, 2]", "{}", "null", "10", "9"]),
     "array": Type("integer[]", ["tags", "marks"], [[1], [1, 2], [2, 1], [], [10], [3, None]]),
     "date": Type("date", ["due", "born"], [date(2024, 1, 31), date(2024, 2, 1), date(1999, 12, 31)]),
@@ -31,6 +33,9 @@ TYPES = {
         datetime(2024, 2, 1, tzinfo=UTC), datetime(2024, 1, 31, 23, 30, tzinfo=UTC), datetime(2024, 2, 1, 0, 0, 0, 500_000, UTC),
     ]),
 }  # fmt: skip
+
+# The types that become another one where they meet it, as in UNION and IN.
+NARROWER = {"decimal": ["int"], "wide": ["int", "decimal"], "float": ["int"], "time": ["date"]}
 
 COMPARISONS = ["=", "<>", "<", "<=", ">", ">="]
 
@@ -63,6 +68,8 @@ FUNCTIONS = {
     "wide": ["({wide} + {wide})", "({wide} * 1.5)", "abs({wide})", "CAST({int} AS numeric)", "coalesce({decimal}, {wide})"],
     "json": ["({json} -> 'a')", "jsonb_build_object('a', {int})", "jsonb_build_array({json}, {bool})", "to_jsonb({array})", "({json} || {json})"],
     "array": ["ARRAY[{int}, {int}]", "({array} || {array})", "array_remove({array}, {int})"],
+    "float": ["({float} + {int})", "({float} / 2)", "coalesce({int}, {float})"],
+    "span": ["({span} + {span})", "({time} - {time})", "({span} * 2)"],
     "date": ["({date} + {int})", "CAST({time} AS date)"],
     "time": ["({time} + INTERVAL '30 minutes')", "date_trunc('day', {time})", "coalesce({date}, {time})"],
 }  # fmt: skip
@@ -73,8 +80,7 @@ AGGREGATES = {
     "T": [("count(*)", "int"), ("count({})", "int")],
     "int": [*_EXTREMES, ("sum({})", "int")],
     "bool": [("bool_and({})", "bool"), ("bool_or({})", "bool")],
-    "decimal": [*_EXTREMES, ("sum({})", "T")],
-    "wide": [*_EXTREMES, ("sum({})", "T")],
+    **{name: [*_EXTREMES, ("sum({})", "T")] for name in ("decimal", "wide", "float", "span")},
     **dict.fromkeys(["text", "date", "time", "array"], _EXTREMES),
 }
 AGGREGATES_WITHOUT_WINDOW = {
@@ -105,8 +111,8 @@ SEARCHES = {
 }  # fmt: skip
 
 
-def entry_for(dice, table, type):
+def entry_for(dice, table, datatype):
     """Choose among the entries of a table that are for this type or for all types."""
-    if type in table and dice.chance(0.7):
-        return dice.choice(table[type])
+    if datatype in table and dice.chance(0.7):
+        return dice.choice(table[datatype])
     return dice.choice(table["T"])
