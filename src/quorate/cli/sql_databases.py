@@ -100,7 +100,12 @@ def upgrade_database(database: sql.Database) -> None:
 
     if not size_bytes(database):
         raise UsageError(f"there is no database {database.name!r}")
-    echo(f"{database.name} has SQL format 2; upgraded tables: {', '.join(_typed.upgrade(database)) or 'none'}")
+    database.execute("BEGIN")
+    with database:
+        _typed.lock_database(database)
+        with _typed.keeping_generated_values(database, "drop it, and add it again afterwards"):
+            changed = _typed.upgrade(database)
+    echo(f"{database.name} has SQL format 2; upgraded tables: {', '.join(changed) or 'none'}")
     if left := _typed.untyped_columns(database._catalog()):
         echo(
             f"note: {len(left)} columns, such as {left[-1]}, work as before, because their types need the models or "

@@ -4,7 +4,8 @@ from quorate.sql.dbapi.statements import words_of
 from quorate.sql.typed.plain_statements import COMPILED_VERBS
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
-from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
+from quorate.sql.typed.schema.upgrade import lock_database, untyped_columns, upgrade
+from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values, row_key, unfit_row
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal, unsupported
 
 __all__ = [
@@ -16,7 +17,11 @@ __all__ = [
     "IndexDefinition",
     "Reader",
     "TableDefinition",
+    "keeping_generated_values",
     "literal",
+    "lock_database",
+    "row_key",
+    "unfit_row",
     "unsupported",
     "untyped_columns",
     "upgrade",

@@ -1,11 +1,11 @@
 """Tables of the dialect `sqlite+quorate`. Only their models tell a UUID from text, or an interval from a time."""
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Any
 
-from sqlalchemy import Column, Connection, Dialect, Enum, MetaData, Sequence, Table, exc, func, select
+from sqlalchemy import Column, Connection, Dialect, Enum, Float, MetaData, Numeric, Sequence, Table, exc, func, select
 
 from quorate.kernel.errors import UsageError
 from quorate.sqlcore import folded
@@ -35,19 +35,27 @@ class TypeHints(frozenset[tuple[tuple[str, str], str]]):
         return TypeHints((self._by_column | hidden(*table.metadata.tables.values(), table)).items())
 
 
+def _is_read_unrounded(kind: Any) -> bool:
+    return isinstance(kind, Numeric) and not isinstance(kind, Float) and bool(kind.precision) and not kind.asdecimal
+
+
 def _types_in(tables: Iterable[Table], dialect: Dialect) -> Iterator[tuple[tuple[str, str], str]]:
     for table in tables:
         for column in table.columns:
+            if _is_read_unrounded(column.type):
+                continue  # the application has read every digit, so the upgrade must not round
             with suppress(exc.CompileError):  # the column has no type
                 yield (folded(table.name), folded(column.name)), column.type.compile(dialect)
 
 
-def upgrade_tables(connection: Connection, metadata: MetaData) -> list[str]:
+def upgrade_tables(connection: Connection, metadata: MetaData, *, recompute: bool = False) -> list[str]:
     """Give the tables of `sqlite+quorate://` the types, checks and sequences of their models, and return their names.
 
-    This is a part of the connection's transaction. Afterwards the database has SQL format 2.
+    This is a part of the connection's transaction. Afterwards the database has SQL format 2. With `recompute`,
+    generated columns may get other values.
     """
-    from quorate.sql.typed.schema.upgrade import upgrade  # the old dialect does not need the compiler
+    from quorate.sql.typed.schema.upgrade import lock_database, upgrade  # the old dialect needs no compiler
+    from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values
 
     dialect: Any = getattr(connection, "dialect", None)
     if not isinstance(connection, Connection) or not hasattr(dialect, "_hints"):
@@ -55,7 +63,14 @@ def upgrade_tables(connection: Connection, metadata: MetaData) -> list[str]:
 
     def convert(database: Any) -> list[str]:
         database._type_hints = TypeHints(_types_in(metadata.tables.values(), dialect))
-        return upgrade(database)
+        with ExitStack() as stack:
+            if not database.in_transaction:  # AUTOCOMMIT
+                database.execute("BEGIN")
+                stack.enter_context(database)
+            lock_database(database)
+            if not recompute:
+                stack.enter_context(keeping_generated_values(database, "pass recompute=True to allow it"))
+            return upgrade(database)
 
     connection.exec_driver_sql("SELECT 1")  # begins the transaction
     changed: list[str] = dialect._ask(connection, convert)

@@ -1,5 +1,6 @@
 """`manage.py quorate_upgrade`."""
 
+from contextlib import ExitStack
 from typing import Any
 
 from django.apps import apps
@@ -22,21 +23,22 @@ class Command(BaseCommand):
     def add_arguments(self, parser: Any) -> None:
         """Declare the options."""
         parser.add_argument("--database", default=DEFAULT_DB_ALIAS, choices=tuple(connections), help="An alias.")
+        parser.add_argument("--recompute", action="store_true", help="Allow generated fields to get other values.")
 
-    def handle(self, *, database: str, **_: object) -> None:
+    def handle(self, *, database: str, recompute: bool = False, **_: object) -> None:
         """Run the command."""
         connection = connections[database]
         if not isinstance(connection, DatabaseWrapper):
             raise CommandError(f'DATABASES[{database!r}] needs "ENGINE": "quorate.django"')
         try:
             with migrating(connection, self.stdout.write):
-                changed = _upgrade(connection)
+                changed = _upgrade(connection, may_recompute=recompute)
         except DatabaseError as cause:
             raise CommandError(f"{cause}. The database is unchanged.") from cause
         self.stdout.write(f"Upgraded {', '.join(changed)}." if changed else "All tables are up to date.")
 
 
-def _upgrade(connection: DatabaseWrapper) -> list[str]:
+def _upgrade(connection: DatabaseWrapper, *, may_recompute: bool) -> list[str]:
     # The models as the database has them. Those of the code may be ahead, and would round or refuse values.
     state = MigrationExecutor(connection)._create_project_state(with_applied_migrations=True)
     known = [
@@ -48,22 +50,47 @@ def _upgrade(connection: DatabaseWrapper) -> list[str]:
         for model in known
         if model._meta.can_migrate(connection) and router.allow_migrate_model(connection.alias, model)
     ]
-    with connection.schema_editor() as editor, connection.wrap_database_errors:
+    hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
+    with connection.schema_editor() as editor, connection.wrap_database_errors, ExitStack() as checks:
+        editor.execute("SELECT 1")  # begins the transaction
+        _typed.lock_database(connection.connection)
+        if not may_recompute:
+            connection.connection._type_hints = hints
+            checks.enter_context(_typed.keeping_generated_values(connection.connection, "give --recompute to allow it"))
         tables = {model: table for model in found if (table := connection.introspection.describe(model._meta.db_table))}
         parts = [(model, part) for model, table in tables.items() for part in _without_old_parts(editor, model, table)]
         editor.execute(f"DROP TABLE IF EXISTS {deferred_keys.TABLE}")
-        connection.connection._type_hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
+        connection.connection._type_hints = hints
         changed = _typed.upgrade(connection.connection)
         changed += [table.name for model, table in tables.items() if _renew_expressions(editor, model, table)]
+        connection.connection._type_hints = hints  # each new cursor sets those of the code
         changed += _typed.upgrade(connection.connection)  # the columns that the old expressions have held back
         for table in tables.values():
             for column in table.columns:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):
-                    names = map(editor.quote_name, (table.name, column.name))
-                    editor.execute("ALTER TABLE {} ALTER COLUMN {} TYPE timestamptz".format(*names), None)
+                    _convert_local_times(editor, table, column.name)
         for model, part in parts:
             (editor.add_index if isinstance(part, models.Index) else editor.add_constraint)(model, part)
     return sorted({*changed, *(tables[model].name for model, _ in parts)})
+
+
+def _convert_local_times(editor: Any, table: Any, column: str) -> None:
+    """Turn the times on the connection's clock into instants, also in the hours in which that clock is changed."""
+    name = editor.quote_name(column)
+    source = editor.quote_name(table.name)
+    instant = f"CAST({name} AS timestamptz)"
+    if editor.connection.timezone is None:
+        key_names = ", ".join(_typed.row_key(table))
+        skipped = f"SELECT {name}, {key_names} FROM {source} WHERE CAST({instant} AS timestamp) <> {name} LIMIT 1"
+        for value, *key in editor.connection.connection.execute(skipped).fetchall():
+            reason = f"has {value}, which does not exist in {editor.connection.timezone_name}"
+            raise _typed.unfit_row(table, key, column, reason)
+    else:
+        # Of two instants with the same time on the clock, Django has read the first, and a cast gives the second.
+        first = f"CAST({name} - interval '24 hours' AS timestamptz) + interval '24 hours'"
+        instant = f"""CASE WHEN {name} < '1800-01-01' THEN {instant}
+            WHEN CAST({first} AS timestamp) = {name} THEN {first} ELSE {instant} END"""
+    editor.execute(f"ALTER TABLE {source} ALTER COLUMN {name} TYPE timestamptz USING {instant}", None)
 
 
 def _renew_expressions(editor: Any, model: Any, table: Any) -> bool:

@@ -40,6 +40,24 @@ def upgrade(connection: Any) -> list[str]:
     return sorted(name for name, _ in {*map(tuple, connection.execute(query))} - before if name != "sqlite_sequence")
 
 
+def lock_database(connection: Any) -> None:
+    """Make all writers wait for the open transaction of a typed connection, which is going to upgrade.
+
+    Otherwise its first definition begins a branch, and that fails if an old backend commits meanwhile.
+    """
+    driver = connection._typed.driver
+
+    def take() -> None:
+        assert driver.tx is not None, "the caller has begun one"
+        if not driver.tx.writes_pages:  # fails while nodes may still return to a release without format 2
+            driver.tx.locks.ask(messages.LockRequest())
+        driver.expect_pages(is_write=True)
+
+    with connection._using():
+        driver.clock.start(is_schema_change=True)
+        driver.guarded("ALTER DATABASE UPGRADE", take)
+
+
 def untyped_columns(catalog: Catalog) -> list[str]:
     """Return the columns that an upgrade has left as they were, each after its table."""
     tables = (one for one in map(catalog.describe, catalog.names()) if one and one.kind == "table")

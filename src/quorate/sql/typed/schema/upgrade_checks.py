@@ -119,7 +119,7 @@ def _fingerprint(value: Any) -> int:
 
 @contextlib.contextmanager
 def keeping_generated_values(connection: Any, advice: str) -> Iterator[None]:
-    """Raise an error if a block changes what an untyped generated column reads. The caller has a transaction.
+    """Raise an error if a block changes what an untyped generated column reads. The caller has the database.
 
     A copy computes these columns again, from rounded operands or by PostgreSQL's rules. This takes 8 bytes per value.
     """
@@ -135,7 +135,6 @@ def keeping_generated_values(connection: Any, advice: str) -> Iterator[None]:
     for table in filter(None, map(catalog.describe, catalog.names())):
         for column in table.columns:
             if column.generated and not column.is_typed:
-                connection.execute(f"LOCK TABLE {quoted(table.name)}")
                 with rows(table, column.name) as cursor:
                     before.append((table, column.name, array("Q", (_fingerprint(row[0]) for row in cursor))))
     yield
