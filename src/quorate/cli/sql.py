@@ -28,7 +28,7 @@ _Name = Annotated[
 ]
 _Notation = Annotated[
     Literal["csv", "exact-csv", "jsonl", "spreadsheet"],
-    typer.Option("--format", help="exact-csv and jsonl tell NULL from empty text; spreadsheet has no formulas."),
+    typer.Option("--format", help="--import reads exact-csv back unchanged; spreadsheet has no formulas."),
 ]
 _Batch = Annotated[
     int, typer.Option(help="For large dumps: ignore BEGIN and COMMIT, and commit every N statements.", min=0)
@@ -82,6 +82,7 @@ def sql(
 
     copies = [str(one) for one in (source, target, mirror) if one is not None]
     is_server, imports = is_postgresql(source or target or ""), source is not None
+    is_exact = notation == "exact-csv"
     is_csv = imports and not is_server and (table or copies[0].lower().endswith((".csv", ".tsv")))
     for is_wrong, text in (
         (len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1, _ONLY_ONE),
@@ -113,20 +114,25 @@ def sql(
         elif is_server:
             copy_postgresql(open_, copies[0], imports=imports, replace=replace, is_partial=partial)
         elif is_csv:
-            copy_csv(open_, Path(copies[0]), table, replace=replace, decimal=decimal or "", dates=dates or "")
+            reading = {"is_exact": is_exact, "decimal": decimal or "", "dates": dates or ""}
+            copy_csv(open_, Path(copies[0]), table, dialect, replace=replace, **reading)
         elif copies:
             copy_file(open_, Path(copies[0]), imports=imports, replace=replace, key=backup_key, encrypts=encrypt)
         else:
-            _run_on_database(open_, dialect, script, _printer(notation), batch)
+            _run_on_database(open_, dialect, script, notation, batch)
 
 
-def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, show: _Show, batch: int) -> None:
+def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, notation: str, batch: int) -> None:
     from quorate.cli.sql_databases import in_dialect, refuse_file_as_input, warn_if_new
     from quorate.sql import DatabaseScript, Shell
+    from quorate.sql.csv_exact import exact_decoder
 
     if script is None:
         refuse_file_as_input()
     warn_if_new(database := in_dialect(open_, dialect))
+    if notation == "exact-csv" and database._typed:
+        database._typed.own_decoder = exact_decoder
+    show = _printer(notation)
     shell = Shell(database, show)
     _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))
 

@@ -114,12 +114,14 @@ def upgrade_database(database: sql.Database) -> None:
         )
 
 
-def copy_csv(open_: Opener, path: Path, table: str, **options: Any) -> None:
+def copy_csv(open_: Opener, path: Path, table: str, dialect: str | None, **options: Any) -> None:
     """Import a CSV file into a table, by default one with the name of the file."""
     from quorate.sql import csv_import
 
     table = table or path.stem.lower()
-    count = csv_import.import_csv(in_dialect(open_, None), path, table, report=echo, **options)
+    if dialect is None and options["is_exact"] and csv_import.needs_types(path):
+        dialect = "postgresql"
+    count = csv_import.import_csv(in_dialect(open_, dialect), path, table, report=echo, **options)
     echo(f"copied {count:,} row{'s' * (count != 1)} from {path} into the table {table}")
 
 

@@ -19,11 +19,11 @@ def read_text(path: Path) -> str:
     return "".join(read_lines(path))
 
 
-def read_lines(path: Path) -> Iterator[str]:
+def read_lines(path: Path, *, keeps_ends: bool = False) -> Iterator[str]:
     """Yield the lines of a file or pipe while it is read. Raise BadText, as `read_text` does."""
     try:
         with path.open("rb") as file:
-            yield from decode_lines(_chunks(file), str(path))
+            yield from decode_lines(_chunks(file), str(path), keeps_ends=keeps_ends)
     except OSError as cause:
         raise BadText(f"cannot read {path}: {cause.strerror}") from cause
 

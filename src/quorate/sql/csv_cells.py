@@ -6,7 +6,8 @@ fit all its cells. If two of those disagree about a cell, as for 1,234 or 01/02/
 
 import re
 from collections.abc import Callable
-from datetime import date, time
+from datetime import date, datetime, time
+from decimal import Decimal
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -20,6 +21,11 @@ _NUMBERS: Final = {
 }
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}))?)?\s?([ap]m)?\s?(z|[-+]\d\d(?::?\d\d)?)?")
 _DATE: Final = re.compile(r"(\d{1,4})([-./]) ?(\d\d?)\2 ?(\d{1,4})(?:(?:t|,? +)(.+))?")
+_NOT_DIGITS: Final = re.compile(r"\D")
+# An ordinary space is not among them, because it also divides telephone numbers.
+_MARKS: Final = re.compile(f"[.,{_GAPS.lstrip(' ')}]")
+# Versions such as 2024.1.5.
+_SHORT_PARTS: Final = re.compile(r"\d{4}\.(?:\d\.\d\d?|\d\d\.\d)|\d{4}-(?:\d-\d\d?|\d\d-\d)")
 _TRUTHS: Final = dict.fromkeys(("true", "t", "yes", "y", "1"), "1") | dict.fromkeys(("false", "f", "no", "n", "0"), "0")
 
 
@@ -73,6 +79,26 @@ def notations(kind: str, *, points: str, orders: tuple[str, ...]) -> list[Notati
     if kind == "bool":
         return [lambda cell: _TRUTHS.get(cell.lower())]
     return [_time] * (kind == "time")
+
+
+def keeps_characters(kind: str, cell: str, text: str, *, has_decimals: bool) -> bool:
+    """Return whether a column of a type would give back every sign, digit and space of a cell.
+
+    `text` is the standard text for the cell. Only the notation may differ: the marks in a number, and the spelling of
+    a date. Without `has_decimals` the column stores a float, which has no zeros at its end.
+    """
+    if cell != cell.strip():
+        return False
+    if kind == "date":
+        return len(_NOT_DIGITS.sub("", cell)) <= 8 and not _SHORT_PARTS.fullmatch(cell)
+    if kind == "timestamptz":
+        return not datetime.fromisoformat(text).utcoffset() and not _SHORT_PARTS.fullmatch(cell)
+    value = Decimal(text)
+    shown = f"{value or abs(value):f}"
+    has_decimal_comma = "." in text and cell.rpartition(",")[2] == text.rpartition(".")[2]
+    if kind == "numeric" and not has_decimals and not has_decimal_comma:  # no code or version has a decimal comma
+        shown = repr(float(shown)).removesuffix(".0")
+    return "e" not in shown and _MARKS.sub("", cell.replace("−", "-")) == shown.replace(".", "")
 
 
 class Reading:

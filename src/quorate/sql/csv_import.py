@@ -1,25 +1,24 @@
-"""Copies a CSV file with a header into a table. It reads the file twice: to check it, and to insert its rows."""
+"""Copies a CSV file with a header into a table. It checks the file first, and then inserts its rows."""
 
-import csv
-import itertools
+import ast
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.runtime import read_lines
-from quorate.sql.csv_cells import Reading, notations
+from quorate.sql.csv_cells import Reading, keeps_characters, notations
+from quorate.sql.csv_exact import ExactCell, NotExactError, Numeral, exact_rows, input_text
+from quorate.sql.csv_sheets import Sheet, columns_named, line_error
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sqlcore import SchemaEntry, quoted
 
-_Row = tuple[int, list[str]]
-_START_LINE_COUNT: Final = 50
-_CELL_LENGTH_MAX: Final = 1 << 28
 # For a new table, in this order.
 _DECLARATIONS: Final = {
     "int8": "bigint",
@@ -28,85 +27,30 @@ _DECLARATIONS: Final = {
     "timestamptz": "timestamptz",
     "text": "text",
 }
+_NUMBERS: Final = ("int8", "numeric")
+_EXACT_TYPES: Final = ("text", "boolean", "bytea", "bigint", "numeric", "float8")
 # Postal codes, telephone numbers, IP addresses, and what has more digits than a float.
 _IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A\d{1,3}(?:\.[12]\d\d){3}$|\A(?=[^:]*$)(?:\D*\d){16}").match
+# Bytes as the formats `csv` and `spreadsheet` have them.
+_PYTHON_BYTES: Final = re.compile(r"""b(['"])(?:(?!\1)[ -\[\]-~]|\\[\\'tnr]|\\x[0-9a-f]{2})*+\1""")
+_SQL_BYTES: Final = re.compile(r"X'((?:[0-9A-F]{2})*+)'")
 
 
-def _separator(start: list[str]) -> str:
-    """Return the one that gives most lines the same number of cells. The comma is last, because numbers have it too."""
+class _Content(NamedTuple):
+    """A file that is ready to be inserted."""
 
-    def score(separator: str) -> tuple[int, int]:
-        widths = [len(row) for row in csv.reader(start, delimiter=separator) if len(row) > 1]
-        return (widths.count(widths[0]), widths[0]) if widths else (0, 0)
-
-    best = max("\t;,|", key=score)
-    return best if score(best)[0] else ","
-
-
-def _rows(path: Path) -> Iterator[_Row]:
-    """Yield the rows that are not empty, each with its first line."""
-    csv.field_size_limit(_CELL_LENGTH_MAX)
-    start, line = list(itertools.islice(lines := read_lines(path), _START_LINE_COUNT)), 1
-    if named := re.fullmatch(r'"?sep=(.)"?\n', "".join(start[:1])):
-        start[0] = "\n"
-    separator = named[1] if named else _separator(start)
-    is_spaced = f"{separator} " in "".join(start[:1])
-    reader = csv.reader(itertools.chain(start, lines), delimiter=separator, strict=True, skipinitialspace=is_spaced)
-    try:
-        for row in reader:
-            if "".join(row).strip().strip("\x1a"):
-                yield line, row
-            line = reader.line_num + 1
-    except csv.Error as cause:
-        raise UsageError(f"{path}, line {line}: the quotes of a cell do not match ({cause})") from None
+    columns: list[ColumnDefinition]
+    # The types of a new table.
+    declarations: list[str]
+    # Each with its line.
+    rows: Iterator[tuple[int, list[Any]]]
 
 
-def _key(name: str) -> str:
-    return re.sub(r"[\s_-]+", "", name.casefold())
+# -- files of other programs --------
 
 
-class _Sheet:
-    """The cells below the header. For a table that exists, lines above the header are a title."""
-
-    def __init__(self, path: Path, table: TableDefinition | None) -> None:
-        self._path, columns = path, table.columns if table else ()
-        known = {_key(one.name): one for one in columns} | {one.name: one for one in columns}
-        if not (start := list(itertools.islice(_rows(path), _START_LINE_COUNT))):
-            raise UsageError(f"{path} is empty; its first line must name the columns")
-        below_title = next(
-            (one for one in start if sum(map(bool, one[1])) > 1 or _key("".join(one[1])) in known), start[0]
-        )
-        self._line, header = below_title if table else start[0]
-        self._places = [place for place, name in enumerate(header) if name.strip()]
-        self.columns: list[ColumnDefinition] = []
-        for name in (header[place].strip() for place in self._places):
-            column = known.get(name) or known.get(_key(name)) if table else ColumnDefinition(name)
-            if column is None:
-                names = ", ".join(one.name for one in columns)
-                raise self.error(self._line, f"the header has {name!r:.80}, but the columns of the table are {names}")
-            if column.name.lower() in (one.name.lower() for one in self.columns):
-                raise self.error(self._line, f"the header has the column {name!r} twice")
-            self.columns.append(column)
-
-    def error(self, line: int, text: str) -> UsageError:
-        return UsageError(f"{self._path}, line {line}: {text}; nothing was imported")
-
-    def __iter__(self) -> Iterator[_Row]:
-        for line, row in _rows(self._path):
-            if line > self._line:
-                cells = [row[place] for place in self._places if place < len(row)]
-                if len(cells) < len(self._places) or (
-                    len(row) > len(cells) and "".join(row).strip() != "".join(cells).strip()
-                ):
-                    raise self.error(
-                        line,
-                        f"the row has {len(row)} cells, but the header in line {self._line} names {len(self._places)}",
-                    )
-                yield line, cells
-
-
-def _readings(sheet: _Sheet, *, is_new: bool, **options: Any) -> list[Reading]:
-    """Return how each column is read."""
+def _readings(sheet: Sheet, *, is_new: bool, **options: Any) -> list[list[Reading]]:
+    """Return the ways in which each column can be read, with the narrowest type first."""
     kinds = [list(_DECLARATIONS) if is_new else [one.type.name] for one in sheet.columns]
     candidates = [[Reading(kind, notations(kind, **options)) for kind in some] for some in kinds]
     filled, codes, chosen = set(), set(), []
@@ -121,7 +65,8 @@ def _readings(sheet: _Sheet, *, is_new: bool, **options: Any) -> list[Reading]:
     for place, (column, some) in enumerate(zip(sheet.columns, candidates, strict=True)):
         fitting = [one for one in some if not one.misfit and place in filled - codes] or some[-1:]
         if misfit := fitting[0].misfit:
-            raise sheet.error(
+            raise line_error(
+                sheet.path,
                 misfit[0],
                 f"{misfit[1]!r:.80} is not a value of {column.name!r} ({column.type}), or changes the notation",
             )
@@ -132,26 +77,162 @@ def _readings(sheet: _Sheet, *, is_new: bool, **options: Any) -> list[Reading]:
                     if one.kind.startswith(("date", "time"))
                     else "--decimal . or --decimal ,"
                 )
-                raise sheet.error(one.doubt[0], f"{one.doubt[1]!r} in {column.name!r} has two meanings; give {option}")
-        chosen.append(fitting[0])
+                raise line_error(
+                    sheet.path, one.doubt[0], f"{one.doubt[1]!r} in {column.name!r} has two meanings; give {option}"
+                )
+        chosen.append(fitting)
     return chosen
 
 
-def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | None:
+def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | bytes | None:
     if reading.kind in {"text", "bpchar", "dynamic"}:
         return cell or (None if column.is_nullable else "")
     if not cell.strip():
         return None
     if reading.kind == "timestamptz" and (moment := datetime.fromisoformat(reading.value(cell))).tzinfo:
         return str(moment.astimezone(UTC).replace(tzinfo=None))
-    return reading.value(cell)
+    if reading.kind == "bytea" and _PYTHON_BYTES.fullmatch(cell):
+        return bytes(ast.literal_eval(cell))
+    if reading.kind == "bytea" and (found := _SQL_BYTES.fullmatch(cell)):
+        return bytes.fromhex(found[1])
+    return input_text(reading.kind, reading.value(cell))
 
 
-def _insert(table: str, columns: list[ColumnDefinition], values: list[str | None]) -> tuple[str, list[str | None]]:
-    """Return the statement for a row. An empty cell leaves a generated value to the database."""
-    pairs = zip(columns, values, strict=True)
-    given = {one.name: value for one, value in pairs if value is not None or not (one.identity or one.generated)}
-    return f"INSERT INTO {quoted(table)} {listed(given)} VALUES ({', '.join('?' * len(given))})", [*given.values()]
+def _drop_lossy(
+    sheet: Sheet,
+    candidates: list[list[Reading]],
+    guessed: set[str],
+    report: Callable[[str], object],
+    *,
+    has_decimals: bool,
+) -> None:
+    """Remove those of the `guessed` types that would lose characters. The last candidate of each column is text."""
+    for line, cells in sheet:
+        for column, some, cell in zip(sheet.columns, candidates, cells, strict=True):
+            while (one := some[0]).kind in guessed and cell.strip():
+                if keeps_characters(one.kind, cell, one.value(cell), has_decimals=has_decimals):
+                    break
+                del some[0]
+                if some[0].kind == "text":
+                    option = "--decimal" if one.kind in _NUMBERS else "--dates"
+                    report(
+                        f"note: {column.name!r} stays text, to keep {cell!r:.80} in line {line}; {option} converts it"
+                    )
+
+
+def _sheet_content(
+    sheet: Sheet, *, is_new: bool, is_typed: bool, decimal: str, dates: str, report: Callable[[str], object]
+) -> _Content:
+    candidates = _readings(sheet, is_new=is_new, points=decimal or ".,", orders=(dates,) if dates else ("dmy", "mdy"))
+    declarations = []
+    if is_new:
+        guessed: set[str] = set()
+        if not decimal:
+            guessed.update(_NUMBERS)
+        if not dates:
+            guessed.update(("date", "timestamptz"))
+        _drop_lossy(sheet, candidates, guessed, report, has_decimals=is_typed)
+        spelled = _DECLARATIONS if is_typed else _DECLARATIONS | {"timestamptz": "datetime"}
+        declarations = [spelled[some[0].kind] for some in candidates]
+    readings = [some[0] for some in candidates]
+    if sheet.has_row_numbers:
+        report("note: the first column has no name, so its numbers are left out")
+    rows = ((line, list(map(_value, cells, sheet.columns, readings))) for line, cells in sheet)
+    return _Content(sheet.columns, declarations, rows)
+
+
+# -- exact-csv --------
+
+
+def _exact_rows(path: Path) -> Iterator[tuple[int, list[ExactCell]]]:
+    """Yield the header, and the rows."""
+    width = 0
+    try:
+        for line, cells in exact_rows(read_lines(path, keeps_ends=True)):
+            width = width or len(cells)
+            if len(cells) != width:
+                raise line_error(path, line, f"the row has {len(cells)} cells, but the header names {width}")
+            yield line, cells
+    except NotExactError as cause:
+        raise line_error(path, *cause.args) from None
+    if not width:
+        raise UsageError(f"{path} is empty; its first line must name the columns")
+
+
+def _native(cell: ExactCell) -> Any:
+    """Return a number as an integer or a float of SQLite if that prints the same, and otherwise as text."""
+    if not isinstance(cell, Numeral):
+        return cell
+    if len(cell) <= 20 and cell.lstrip("-").isdigit() and -(2**63) <= int(cell) < 2**63:
+        return int(cell)
+    return float(cell) if repr(float(cell)) == cell else str(cell)
+
+
+def needs_types(path: Path) -> bool:
+    """Return whether a file of `exact-csv` has truth values or decimals, which SQLite's dialect would not give back."""
+    cells = (cell for _, row in _exact_rows(path) for cell in row if isinstance(cell, bool | Numeral))
+    return path.is_file() and any(isinstance(_native(cell), bool | str) for cell in cells)
+
+
+def _types_for(cell: ExactCell) -> set[str]:
+    """Return the types of PostgreSQL that give a cell back."""
+    if cell is None:
+        return set(_EXACT_TYPES)
+    if not isinstance(cell, Numeral):
+        return {{bool: "boolean", bytes: "bytea", str: "text"}[type(cell)]}
+    found = {{int: "bigint", float: "float8", str: "numeric"}[type(_native(cell))]}
+    if "e" not in cell and cell not in ("inf", "-inf", "-0.0"):
+        found.add("numeric")
+    return found
+
+
+def _exact_types(path: Path, columns: list[ColumnDefinition]) -> list[str]:
+    possible = [set(_EXACT_TYPES) for _ in columns]
+    for line, cells in islice(_exact_rows(path), 1, None):
+        for column, types, cell in zip(columns, possible, cells, strict=True):
+            types.intersection_update(_types_for(cell))
+            if not types:
+                raise line_error(path, line, f"{column.name!r} has values of several types; create the table first")
+    return [min(types, key=_EXACT_TYPES.index) for types in possible]
+
+
+def _exact_value(cell: ExactCell, kind: str) -> Any:
+    if kind == "dynamic":
+        return _native(cell)
+    return input_text(kind, str(cell)) if isinstance(cell, str) else cell
+
+
+def _exact_content(path: Path, table: TableDefinition | None, *, is_typed: bool) -> _Content:
+    rows = _exact_rows(path)
+    line, names = next(rows)
+    if any(type(name) is not str for name in names):
+        raise line_error(path, line, "the first line must name the columns, in quotes")
+    columns = columns_named(path, line, list(map(str, names)), table)
+    if not is_typed:  # a column of SQLite without a type converts nothing
+        declarations = [""] * len(columns)
+        kinds = ["dynamic"] * len(columns)
+    elif table is None:
+        declarations = _exact_types(path, columns)
+        kinds = declarations
+    else:
+        declarations = []
+        kinds = [one.type.name for one in columns]
+    return _Content(columns, declarations, ((line, list(map(_exact_value, cells, kinds))) for line, cells in rows))
+
+
+# -- the table --------
+
+
+def _insert(connection: Any, table: str, columns: list[ColumnDefinition], values: list[Any]) -> int:
+    """Insert a row. The database computes its generated columns, and an id that is missing."""
+    given = {
+        one.name: value
+        for one, value in zip(columns, values, strict=True)
+        if not one.generated and (value is not None or not one.identity)
+    }
+    overriding = "OVERRIDING SYSTEM VALUE" if connection._typed else ""
+    rows = f"{listed(given)} {overriding} VALUES ({', '.join('?' * len(given))})" if given else "DEFAULT VALUES"
+    return int(connection.execute(f"INSERT INTO {quoted(table)} {rows}", [*given.values()]).rowcount)
 
 
 def import_csv(
@@ -160,6 +241,7 @@ def import_csv(
     name: str,
     *,
     replace: bool = False,
+    is_exact: bool = False,
     decimal: str = "",
     dates: str = "",
     report: Callable[[str], object] = str,
@@ -171,26 +253,33 @@ def import_csv(
         path: A file that can be read twice.
         name: The table. If it does not exist, its columns get the types that all their cells have.
         replace: Whether the rows that the table has are deleted.
+        is_exact: Whether the file has the format `exact-csv`.
         decimal: "." or ",", if the file does not show which one is the decimal mark.
         dates: "dmy" or "mdy", if the file does not show the order.
-        report: Gets the definition of a new table.
+        report: Gets the definition of a new table, and notes.
     """
     if path.exists() and not path.is_file():
         raise UsageError(f"{path} is not a regular file; save the CSV first, because it is read twice")
     catalog = Catalog(map(SchemaEntry._make, connection.execute(ENTRIES.format("main"))))
     table = catalog.describe(name)
-    sheet, count = _Sheet(path, table), 0
-    readings = _readings(
-        sheet, is_new=table is None, points=decimal or ".,", orders=(dates,) if dates else ("dmy", "mdy")
-    )
-    names = [quoted(one.name) for one in sheet.columns]
-    rows = ((line, list(map(_value, cells, sheet.columns, readings))) for line, cells in sheet)
+    is_typed = bool(connection._typed)
+    if is_exact:
+        content = _exact_content(path, table, is_typed=is_typed)
+    else:
+        sheet = Sheet(path, table)
+        content = _sheet_content(
+            sheet, is_new=table is None, is_typed=is_typed, decimal=decimal, dates=dates, report=report
+        )
+    for column in content.columns:
+        if column.generated:
+            report(f"note: the table computes {column.name!r}, so its cells are left out")
+    count = 0
     connection.execute("PRAGMA foreign_keys = ON")
     connection.execute("BEGIN IMMEDIATE")
     with connection:
         if table is None:
-            spelled = _DECLARATIONS if connection._typed else _DECLARATIONS | {"timestamptz": "datetime"}
-            declared = (f"{column} {spelled[one.kind]}" for column, one in zip(names, readings, strict=True))
+            pairs = zip(content.columns, content.declarations, strict=True)
+            declared = (f"{quoted(one.name)} {kind}".rstrip() for one, kind in pairs)
             connection.execute(definition := f"CREATE TABLE {quoted(name)} ({', '.join(declared)})")
             report(definition)
         elif replace:
@@ -198,9 +287,11 @@ def import_csv(
                 if key.on_delete not in {"no action", "restrict"} and child.name != table.name:
                     raise UsageError(f"--replace would also change {child.name!r}; delete the rows with SQL first")
             connection.execute(f"DELETE FROM {quoted(name)}")
-        for line, values in rows:
+        if table and any(child.name == table.name for child, _ in catalog.referrers(name)):
+            connection.execute("PRAGMA defer_foreign_keys = ON")  # a row may come before its parent
+        for line, values in content.rows:
             try:
-                count += connection.execute(*_insert(name, sheet.columns, values)).rowcount
-            except (sqlite3.DataError, sqlite3.IntegrityError) as cause:
-                raise sheet.error(line, str(cause)) from None
+                count += _insert(connection, name, content.columns, values)
+            except (sqlite3.DataError, sqlite3.IntegrityError, sqlite3.ProgrammingError) as cause:
+                raise line_error(path, line, str(cause)) from None
     return count

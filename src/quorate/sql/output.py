@@ -2,13 +2,11 @@
 
 import csv
 import io
-import json
-import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
+from quorate.sql.csv_exact import exact_cell, exact_lines, json_of, printable
 from quorate.sql.tables.schema import Row
 
 _FORMULA_STARTS: Final = ("=", "+", "-", "@")
@@ -19,15 +17,10 @@ def _csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
     # Before Python 3.13, the writer quotes a line end only if its terminator contains that character.
     writer = csv.writer(line, lineterminator="\r\n")
     for row in chain([names], rows):
-        writer.writerow([_scalar(value) for value in row])
+        writer.writerow([printable(value) for value in row])
         yield line.getvalue().removesuffix("\r\n") + "\n"
         line.seek(0)
         line.truncate()
-
-
-def _exact_csv(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
-    for row in chain([names], rows):
-        yield ",".join("NULL" if value is None else _field(value) for value in row) + "\n"
 
 
 def _spreadsheet(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
@@ -39,22 +32,8 @@ def _spreadsheet(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
 def _cell(value: Any) -> str:
     # Quotes do not keep a spreadsheet from running a formula, but an apostrophe does.
     if isinstance(value, str) and (value.lstrip().startswith(_FORMULA_STARTS) or value.startswith(("\t", "\r"))):
-        return _field(f"'{value}")
-    return "" if value is None else _field(value)
-
-
-def _scalar(value: Any) -> Any:
-    """Return text for the objects of a typed connection that `str` does not print well."""
-    if isinstance(value, Decimal):
-        return f"{value:f}"
-    return _json(value) if isinstance(value, list | bool) else value
-
-
-def _field(value: Any) -> str:
-    if isinstance(value, bytes):
-        return f"X'{value.hex().upper()}'"
-    text = str(_scalar(value))
-    return text if isinstance(value, int | float | Decimal) else '"' + text.replace('"', '""') + '"'
+        return exact_cell(f"'{value}")
+    return "" if value is None else exact_cell(value)
 
 
 def _json_lines(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
@@ -66,22 +45,12 @@ def _json_lines(names: Sequence[str], rows: Iterable[Row]) -> Iterator[str]:
             key = f"{name}:{count}"
         keys.append(key)
     for row in rows:
-        yield "{" + ", ".join(f"{_json(key)}: {_json(value)}" for key, value in zip(keys, row, strict=True)) + "}\n"
-
-
-def _json(value: Any) -> str:
-    if isinstance(value, float) and math.isinf(value):  # JSON has no infinity; readers round this number to it
-        return "9e999" if value > 0 else "-9e999"
-    if isinstance(value, Decimal):
-        return f"{value:f}"
-    if isinstance(value, list):
-        return f"[{', '.join(map(_json, value))}]"
-    return json.dumps({"hex": value.hex()} if isinstance(value, bytes) else value, ensure_ascii=False, default=str)
+        yield "{" + ", ".join(f"{json_of(key)}: {json_of(value)}" for key, value in zip(keys, row, strict=True)) + "}\n"
 
 
 OUTPUT_FORMATS: Final[dict[str, Callable[[Sequence[str], Iterable[Row]], Iterator[str]]]] = {
     "csv": _csv,
-    "exact-csv": _exact_csv,
+    "exact-csv": exact_lines,
     "jsonl": _json_lines,
     "spreadsheet": _spreadsheet,
 }
