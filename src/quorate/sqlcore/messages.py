@@ -25,6 +25,11 @@ REFERENCES: Final = "\1"
 """After the name of a table: the group of the values in it that children refer to."""
 REMOVALS: Final = "\3"
 """After the name of a table: shared by the transactions that remove rows or unique values from it."""
+UNLISTED: Final = b"?"
+"""After `Written.tag`: the commit may change anything, but the ids of the tables that are not among its keys continue.
+
+A coordinator that does not know this mark finds no such tag, and so assumes nothing about the commit.
+"""
 
 # The most that one request may ask of a node, which serves nothing else meanwhile.
 KEY_COUNT_MAX: Final = 4_000

@@ -5,12 +5,15 @@ import pytest
 from quorate.server.sql.coordinator import Coordinator
 from quorate.server.sql.locks import LockTable
 from quorate.server.sql.recent_commits import RecentCommits
+from quorate.sql.concurrent.locking_clauses import LockingRewrite
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.upserts import rewrite_upsert
 from quorate.sql.concurrent.writes import LockingStatement
-from tests.contract.interleavings.scenarios import generate
+from tests.contract.interleavings import unchanged_rows
+from tests.contract.interleavings.scenarios import TOPICS, generate
 from tests.contract.interleavings.test_interleavings import SAME, kinds_of
 from tests.sim.sql.test_planted_bugs import plant
 
@@ -26,6 +29,8 @@ BUGS = {
     "ROLLBACK TO keeps locks": (RowTransaction.roll_back_to, "self.holder.release", "bool", "deadlocks"),
     "inserters take the same id": (Planner._plan_write, 'tokens[verb] != "update" and', "False and", "generated ids"),
     "a changed result commits": (RowTransaction.move_checking, "not result.is_repeated()", "False", "rows"),
+    "an upsert locks only what it changes": (rewrite_upsert, "WHEN {call} THEN", "WHEN 1 THEN", "upserts"),
+    "skipped rows are not locked": (LockingRewrite._limit_with_offset, "return limit if", "return None if", "offsets"),
 }
 # The same for bugs that random scenarios find rarely, with the start of the name of an example.
 RARE_BUGS = [
@@ -46,7 +51,8 @@ RARE_BUGS = [
 def test_random_interleavings_find_the_bug(postgres, monkeypatch, name):
     *change, topic = BUGS[name]
     plant(monkeypatch, *change)
-    scenarios = [one for one in map(generate, range(2_000)) if one.name.endswith(topic)]
+    topics = TOPICS if topic in TOPICS else unchanged_rows.TOPICS
+    scenarios = [one for one in (generate(seed, topics) for seed in range(2_000)) if one.name.endswith(topic)]
     with pytest.raises(AssertionError, match=r"differs|sessions wait|no serial order"):
         for start in range(0, len(scenarios), 15):
             kinds_of(scenarios[start : start + 15], postgres)

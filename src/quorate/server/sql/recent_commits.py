@@ -43,7 +43,12 @@ class RecentCommits:
         tag, transactions = self._announced
         if head.tag != tag or head.sequence != self.head.sequence + 1:
             self.foreign_sequence = head.sequence if self._young.versions else 0
-            self._young, self._old, self.next_ids, transactions = _Half(), _Half(), {}, []
+            if head.tag + messages.UNLISTED == tag and messages.DATABASE not in transactions[0].keys:
+                for table in transactions[0].keys:
+                    self.next_ids.pop(table, None)
+            else:
+                self.next_ids = {}
+            self._young, self._old, transactions = _Half(), _Half(), []
         elif len(self._young.uses) + len(self._young.versions) > KEY_COUNT_MAX:
             self._young, self._old = _Half(), self._young
         self.head, self._announced = head, (b"", [])

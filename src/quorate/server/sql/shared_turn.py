@@ -94,8 +94,9 @@ class SharedTurn:
             locks.admit()
         if not self.is_wanted:
             return
-        # A transaction that has the database alone is about to ask for the turn itself.
-        if messages.SHARE not in locks.holders.get(messages.DATABASE, {}).values():
+        # A transaction that has the database alone is about to ask for the turn itself, unless it is a branch.
+        is_shared = messages.SHARE in locks.holders.get(messages.DATABASE, {}).values()
+        if not is_shared and messages.BRANCH not in locks.holders:
             marks.hit("sql: the coordinator gave up the turn")
             self.is_held = False
             self._write(self._name, takes_turn=False)

@@ -125,6 +125,8 @@ class Branch:
         self.applied = space.head.sequence
         # Groups of keys that no commit after some sequence may have used.
         self.owned: dict[str, int] = {}
+        # The tables that have got a unique index without a lock. Their writers have to end before the commit.
+        self.indexed: list[str] = []
         self._space, self._locks = space, locks
         self._pages, self._run = space.session.store.pages, space.session.runner.run
         self._staged: StagedPages | None = None
@@ -142,6 +144,11 @@ class Branch:
                 raise
         self._catch_up(self._space.session.latest_view().head)
         self.owned = dict.fromkeys(keys, self.applied) | self.owned
+
+    def tables_with_new_ids(self) -> messages.Keys:
+        """Return the tables whose ids it may have restarted; DATABASE stands for all."""
+        tables = dict.fromkeys([*self.owned, *self._space.recorder.repositioned], messages.WRITE)
+        return tables if len(tables) <= messages.KEY_COUNT_MAX else {messages.DATABASE: messages.WRITE}
 
     def _catch_up(self, head: Head) -> None:
         space = self._space
@@ -182,6 +189,8 @@ class Branch:
                     for exclusion, _ in conflicts_of(engine, schema, changes):
                         raise RowDiffersError(exclusion.message)
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
+            if self.indexed and getattr(cause, "extendedresult", None) == apsw.SQLITE_CONSTRAINT_UNIQUE:
+                raise  # as in PostgreSQL, the index fails, and not the writer of the duplicate
             why = f"the rows of another transaction do not apply here ({cause}); BEGIN IMMEDIATE makes others wait"
             raise not_serializable(why) from None
 
@@ -204,6 +213,8 @@ class Branch:
             self._catch_up(space.session.latest_view().head)
             if self.applied - before <= _BEHIND_COUNT_MAX:
                 break
+        for table in self.indexed:
+            self._locks.lock_yielding(table)
         self._catch_up(head := self._pages.to_head(self._locks.ask(request).head))
         late = space.take_changes(tag)
         if self._late is None:

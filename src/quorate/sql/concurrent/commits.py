@@ -13,8 +13,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-import apsw
-
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.holder import in_parts
@@ -22,10 +20,10 @@ from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
+from quorate.sql.databases.errors import ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import Changes, Head, View, broken_reference, conflicts_of, messages
+from quorate.sqlcore import Changes, Head, View, conflicts_of, messages
 
 # Queries that took longer are not repeated while other commits wait.
 _REPEAT_S_MAX: Final = 0.05
@@ -140,10 +138,9 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
     if tx.branch is not None:
         if not tx.branch.is_uploaded:
             check_references(tx)
-        # It is not announced, so that every open statement runs again, and sees the new schema.
-        return tx.branch.finish(
-            messages.LockRequest(keys={messages.COMMIT: messages.WRITE}, written=messages.Written({}, {})), tag
-        )
+        # Its rows are not announced, so that every open statement runs again, and sees the new schema.
+        written = messages.Written(tx.branch.tables_with_new_ids(), {}, tag + messages.UNLISTED)
+        return tx.branch.finish(messages.LockRequest(keys={messages.COMMIT: messages.WRITE}, written=written), tag)
     if not tx.has_turn:
         marks.hit("sql: a client made the pages for its rows")
         rows = _encoded(tx, BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
@@ -156,7 +153,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
             tx.locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.WRITE}))
             tag, logs = pages.new_tag(), None
             _move_to_current(tx, tag)
-        if space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]:
+        if space.counts_violations:
             space.show(space.head)  # SQLite's count is not reliable after a replay
     check_references(tx)
     return partial(Commit, pages, space.head, space.take_changes(tag), logs)
@@ -166,8 +163,7 @@ def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
     tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({})
     assert branch is not None, "only a statement can use the turn instead"
-    if tx.needs_full_check and tx.space.has_foreign_keys:
-        raise broken_foreign_key(broken_reference(tx.space.engine, branch.schema, tx.space.log))
+    tx.orphans.check(bool)
     tx.space.deferrals.check(tx.space.engine, tx.space.deferrals.late, with_deferred=True)
     request, loss_count = _announcement(tx), tx.locks.loss_count
     assert request.written is not None, "a commit is announced"
@@ -203,16 +199,12 @@ def check_references(tx: RowTransaction) -> None:
     space = tx.space
     if tx.writes_pages:
         space.deferrals.check(space.engine, space.deferrals.late, with_deferred=True)
+        tx.check_all_references(with_deferred=True)
     elif space.log:
         for exclusion, _ in conflicts_of(space.engine, space.planner.schema, space.log):
             raise exclusion.error()
-    if not space.has_foreign_keys:
-        return
-    if tx.writes_pages:
-        if tx.needs_full_check or space.file.has_library:  # SQLite's own error would not name the key
-            tx.check_all_references(with_deferred=True)
-    elif space.log and (key := broken_reference(space.engine, space.planner.schema, space.log)):
-        raise broken_foreign_key(key)
+        tx.find_orphans_of_log()
+        tx.orphans.check(bool)
 
 
 def _commit_with_turn(tx: RowTransaction) -> None:

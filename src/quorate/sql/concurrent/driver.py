@@ -7,7 +7,6 @@ branch (`branches.py`). Anything else needs the turn of the database, as on a co
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
@@ -24,9 +23,11 @@ from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kin
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
-from quorate.sql.concurrent.runs import UnloggableError, find_foreign_key
+from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.unlogged import write_checked
 from quorate.sql.concurrent.workspace import PinnedSession, Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.databases.errors import aborted, ended, to_sqlite
@@ -402,17 +403,21 @@ class Driver:
         self.space.check_schema()
         if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
             self.space.note_definition()
-        may_defer = kind is StatementKind.WRITE and self.space.file.has_library
-        with tx.checked_statement() if tx is not None and may_defer else nullcontext():
-            try:
-                if statement.steps is not None:
-                    done = [statement.steps(text, parameters) for parameters in items]
-                    return Outcome([row for rows, _ in done for row in rows], (), sum(count for _, count in done))
-                return self._run_as_is(text, items, counts=statement.changes_rows)
-            except apsw.ConstraintError as error:
-                if may_defer and is_plain and len(items) == 1 and str(error).startswith("FOREIGN KEY"):
-                    find_foreign_key(self.space, error, text, items[0])
-                raise
+        run = partial(self._run_unlogged, statement, text)
+        if kind is StatementKind.WRITE and tx is not None:
+            return write_checked(tx, text, run, items, is_plain=is_plain)
+        if kind is StatementKind.WRITE and len(items) == 1 and self.space.file.has_library:
+            return Orphans(self.space).checked(partial(run, items), bool)
+        outcome = run(items)
+        if tx is not None and statement.verb == "drop" and self.space.counts_violations:
+            tx.needs_full_check = True
+        return outcome
+
+    def _run_unlogged(self, statement: Statement, text: str, items: Sequence[Any]) -> Outcome:
+        if statement.steps is not None:
+            done = [statement.steps(text, parameters) for parameters in items]
+            return Outcome([row for rows, _ in done for row in rows], (), sum(count for _, count in done))
+        return self._run_as_is(text, items, counts=statement.changes_rows)
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""

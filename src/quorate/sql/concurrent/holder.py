@@ -9,6 +9,7 @@ from typing import Final
 
 from quorate.client import WrongSettings, fork_count
 from quorate.client.transaction import current_work
+from quorate.common.sql_errors import LockTimeout
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
 from quorate.services.sql_activity import explained_sql_refusal
@@ -28,6 +29,8 @@ _RETRY_FOR: Final = seconds(30)
 _START_FOR: Final = seconds(2)
 # A request that takes longer may have gone to a dead leader, and then a heartbeat must take the locks again.
 _ANSWER_WITHIN: Final = milliseconds(messages.WAIT_MS_MAX + 100)
+_FIRST_WAIT_S: Final = 0.1
+_WAIT_GROWTH: Final = 1.25
 _SHOWN_LENGTH: Final = 2_000
 
 _Verdict = messages.Verdict
@@ -58,7 +61,7 @@ class LockHolder(Attendee):
         session.attendance.replace(self)
         presence.enter(self, session.runner.call_soon)
 
-    def ask(self, request: messages.LockRequest) -> messages.LockAnswer:
+    def ask(self, request: messages.LockRequest, wait_s: float = math.inf) -> messages.LockAnswer:
         """Make a request, and wait for its locks. After an error, the caller releases those that it may have got.
 
         Raises:
@@ -68,7 +71,7 @@ class LockHolder(Attendee):
         if self.untold and len(self.untold) + len(request.keys) < messages.KEY_COUNT_MAX // 2 and not request.written:
             request.keys, self.untold = self.untold | request.keys, {}
         try:
-            while (answer := self._decided(request)).verdict is _Verdict.LOST:
+            while (answer := self._decided(request, wait_s)).verdict is _Verdict.LOST:
                 if self._is_in_doubt and self._session.runner.run(_is_recorded(self._presence.pages, self)):
                     marks.hit("sql: a commit of rows in doubt had happened")
                     return messages.LockAnswer(_Verdict.COMMITTED)
@@ -89,6 +92,21 @@ class LockHolder(Attendee):
         for name, page in answer.pages.items():
             self._presence.pages.cache.put(name, page)
         return answer
+
+    def lock_yielding(self, table: str) -> None:
+        """Lock a table. New writers queue behind the request, so it pauses for them while an old one stays open."""
+        trail_count = len(self.trail)
+        wait_s = _FIRST_WAIT_S
+        deadline_ns = self._clock.now() + self._session.timeout_s * SECOND
+        while True:
+            with contextlib.suppress(LockTimeout):
+                self.ask(messages.LockRequest(keys={table: messages.WRITE}), wait_s)
+                return
+            self.release(trail_count)
+            if self._clock.now() >= deadline_ns:
+                raise lock_timeout(f"waited {self._session.timeout_s:g} s (timeout) for the writers of {table}")
+            self._session.runner.run(asyncio.sleep(wait_s))
+            wait_s *= _WAIT_GROWTH
 
     def wait_for_turn(self) -> Head:
         """Get the turn within the limits of the running statement, and return the current version."""
@@ -120,13 +138,13 @@ class LockHolder(Attendee):
                 self.trail.append((key, before))
                 held[key] = mode
 
-    def _decided(self, request: messages.LockRequest) -> messages.LockAnswer:
+    def _decided(self, request: messages.LockRequest, wait_s: float = math.inf) -> messages.LockAnswer:
         """Send a request until it no longer waits."""
         self.number += 1
         request.transaction, request.number, request.registration = self.id, self.number, self._registration
         request.origin = None if self._registration else self.origin
         request.statement = _shown(self.statement[:_SHOWN_LENGTH])
-        clock, timeout_s = self._clock, self._session.timeout_s
+        clock, timeout_s = self._clock, min(self._session.timeout_s, wait_s)
         began = now = clock.now()
         while True:
             left_ns = min(began + timeout_s * SECOND, clock.deadline_ns) - now

@@ -157,7 +157,7 @@ def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, V
     """Add the keys of values in parents."""
     for foreign_key, values in references:
         columns, group = foreign_key.parent_columns, foreign_key.parent + messages.REFERENCES
-        text = _text(map(_as_stored, columns, values), [one.collation for one in columns])
+        text = _text(map(as_stored, columns, values), [one.collation for one in columns])
         key = f"{group}\0{[one.place for one in columns]}\0{text}"
         keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))
 
@@ -181,7 +181,7 @@ def _unique_key(engine: apsw.Connection, table: TableFacts, index: UniqueIndex, 
     return None if None in entry else f"{table.name}\0{index.name}\0{_text(entry, index.collations)}"
 
 
-def _as_stored(column: ColumnFacts, value: Any) -> Any:
+def as_stored(column: ColumnFacts, value: Any) -> Any:
     """Apply the affinity of a column (sqlite.org/datatype3.html, section 3.1)."""
     declared = column.declared_type
     if "int" not in declared and ("char" in declared or "clob" in declared or "text" in declared):

@@ -10,7 +10,7 @@ import apsw
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
-from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.concurrent.workspace import Workspace, is_about_foreign_key
 from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import (
     RowChange,
@@ -57,6 +57,19 @@ class StatementRun:
 
     def start(self, *, guesses_ids: bool = True, text: str = "") -> None:
         """Run it. An error that depends on the rows is an outcome; any other is raised."""
+        space = self._space
+        self._start(text, guesses_ids=guesses_ids)
+        if space.may_be_miscounted(self.error) and self.changes:
+            self.undo()
+            if space.holds_after(self.changes, self._has_no_orphan):
+                with space.without_refusals():
+                    self._start(text, guesses_ids=guesses_ids)
+
+    def _has_no_orphan(self) -> bool:
+        space = self._space
+        return not broken_reference(space.engine, space.planner.schema, self.changes, space.is_immediate)
+
+    def _start(self, text: str, *, guesses_ids: bool) -> None:
         space, engine, recorder, plan = self._space, self._space.engine, self._space.recorder, self.plan
         for table, supply in self.ids.items():
             supply.begin_run(lowest_new_id(engine, table), space.planner.likely_ids.get(table.name, 0) * guesses_ids)
@@ -67,6 +80,7 @@ class StatementRun:
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         try:
             for parameters in self._items:
+                first = len(self.changes)
                 if self._steps is None:
                     self.rows += engine.execute(text or plan.text, parameters)
                     self.count += engine.changes()
@@ -75,6 +89,8 @@ class StatementRun:
                     self.rows += rows
                     self.count += count
                 space.deferrals.check_statement(engine)
+                if not recorder.has_failed:  # in SQLite's count, an old orphan that goes cancels a new one
+                    space.check_references(self.changes[first:])
             if space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
@@ -220,8 +236,8 @@ class StatementRun:
         """
         space, found, self.refused_rows = self._space, list[RowChange](), {}
         proposed: messages.Keys = {}
-        schema, code = space.planner.schema, getattr(self.error, "extendedresult", None)
-        if code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY:
+        schema = space.planner.schema
+        if self.error and is_about_foreign_key(self.error):
             found = self._children()
         elif self.plan.displacing_text:
             probe = StatementRun(space, self.plan, self._items)

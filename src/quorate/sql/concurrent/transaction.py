@@ -1,18 +1,17 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import apsw
-
 from quorate.kernel import marks, seconds
 from quorate.sql.concurrent.branches import Branch, table_keys
+from quorate.sql.concurrent.defaults import Defaults
 from quorate.sql.concurrent.holder import LockHolder, in_parts
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
+from quorate.sql.concurrent.orphans import Orphan, Orphans
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.workspace import Stop, Workspace
 from quorate.sql.databases.errors import broken_foreign_key, not_serializable
@@ -43,6 +42,9 @@ class Savepoint(NamedTuple):
     # See `Deferrals.modes`.
     modes: Mapping[str, bool] = {}
     setting_count: int = 0
+    # `Orphans.rows` and its length; None while the transaction had a log.
+    orphans: tuple[list[Orphan], int] | None = None
+    defers_all: bool = False
 
 
 class KeyUse(NamedTuple):
@@ -90,9 +92,15 @@ class RowTransaction:
     refusal: str = ""
     has_turn: bool = False
     branch: Branch | None = None
-    # Whether SQLite's count of violated foreign keys may be wrong, because a replay does not keep it.
+    # Whether it has violated a foreign key in a way that `orphans` does not show.
     needs_full_check: bool = False
+    # The defaults in its snapshot that later commits have replaced, for the tables in which it has locks.
+    old_defaults: Defaults = field(default_factory=dict)
+    orphans: Orphans = field(init=False)
     _table_lock_count: int = TABLE_LOCK_KEY_COUNT
+
+    def __post_init__(self) -> None:
+        self.orphans = Orphans(self.space)
 
     @property
     def locks(self) -> LockHolder:
@@ -202,6 +210,8 @@ class RowTransaction:
     def new_branch(self, keys: messages.Keys, *, may_decline: bool = False) -> Branch | None:
         """Lock some tables, and begin a branch on the current version."""
         space, locks, trail_count = self.space, self.locks, len(self.locks.trail)
+        if messages.DATABASE in keys:  # the coordinator takes a request for that key as one for the turn
+            return None
         try:
             # It never waits for the one while it has the other, because a large writer of these tables needs BRANCH.
             while True:
@@ -226,7 +236,7 @@ class RowTransaction:
             if (
                 space.head.sequence != answer.sequence
                 or len(space.log) < messages.ROW_COUNT_MAX
-                or space.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]
+                or space.counts_violations
             ):
                 space.reset()
                 space.file.forget_content()
@@ -240,9 +250,16 @@ class RowTransaction:
     def _end_log(self) -> None:
         """Note the constraints that the log violates on the current version. Later statements may repair that."""
         space = self.space
-        self.needs_full_check = bool(space.log and broken_reference(space.engine, space.planner.schema, space.log))
+        self.find_orphans_of_log()
         for exclusion, rowid in conflicts_of(space.engine, space.planner.schema, space.log) if space.log else ():
             space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+
+    def find_orphans_of_log(self) -> None:
+        """Replace `orphans` with those that the log leaves on the shown version."""
+        space = self.space
+        self.orphans.rows = []
+        if space.log and space.has_foreign_keys and broken_reference(space.engine, space.schema, space.log):
+            self.orphans.add_from(space.schema, space.log)
 
     def lock_for_definition(self, keys: messages.Keys) -> None:
         """Lock some tables on a branch, or else take the turn. Then no other transaction changes the schema."""
@@ -297,44 +314,37 @@ class RowTransaction:
 
     # -- deferrable constraints --------
 
-    @contextmanager
-    def checked_statement(self) -> Iterator[None]:
-        """Take back a write without a log if it violates a constraint that is deferrable, but not deferred."""
-        space = self.space
-        space.run("SAVEPOINT checked")
-        try:
-            yield
-            try:
-                space.deferrals.check_statement(space.engine)
-                if space.has_own_timing:
-                    self.check_all_references()
-            except BaseException:
-                if space.engine.in_transaction:
-                    space.run("ROLLBACK TO checked")
-                raise
-        finally:
-            if space.engine.in_transaction:
-                space.run("RELEASE checked")
-
     def set_constraints(self, modes: Mapping[str, bool]) -> None:
         """Replace `Deferrals.modes`, unless a constraint that is then immediate is violated."""
         space, deferrals = self.space, self.space.deferrals
         before, deferrals.modes = deferrals.modes, modes
+        trail_count = len(self.locks.trail)
         try:
             if self.writes_pages:
                 deferrals.check(space.engine, deferrals.late, with_deferred=False)
                 self.check_all_references()
             elif space.log:
+                keys, _ = space.planner.keys.of_changes(
+                    space.engine, space.log, with_references=space.has_foreign_keys, is_immediate=space.is_immediate
+                )
+                if due := {key: mode for key, mode in self.deferred_keys().items() if key in keys}:
+                    for part in in_parts(due):
+                        self.locks.ask(messages.LockRequest(keys=part))
                 self.show_current()
                 space.check_immediate(space.log)
         except BaseException:
             deferrals.modes = before
+            if len(self.locks.trail) > trail_count:
+                self.locks.release(trail_count)
             raise
 
     def check_all_references(self, *, with_deferred: bool = False) -> None:
         """Raise IntegrityError if a foreign key is violated, for a transaction without a log."""
         space, engine = self.space, self.space.engine
-        if space.has_foreign_keys and (self.needs_full_check or engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0]):
+        if self.orphans.rows and self.branch is not None:
+            self.branch.lock({})  # another transaction may have committed the parents since the last statement
+        self.orphans.check(bool if with_deferred else space.is_immediate)
+        if space.has_foreign_keys and (self.needs_full_check or space.counts_violations):
             schema, found = Schema(engine), list(engine.execute(_VIOLATED))
             keys = [key for child, at in found for key in schema.table(engine, child).references[at : at + 1]]
             due = [key for key in keys if with_deferred or space.deferrals.is_immediate(key)]
@@ -349,9 +359,18 @@ class RowTransaction:
         if space.engine.in_transaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
         applied = self.branch.applied if self.branch else 0
+        orphans = (self.orphans.rows, len(self.orphans.rows)) if self.writes_pages else None
         self.savepoints.append(
             Savepoint(
-                name, trail_count, len(self.steps), len(self.uses), applied, space.deferrals.modes, len(self.settings)
+                name,
+                trail_count,
+                len(self.steps),
+                len(self.uses),
+                applied,
+                space.deferrals.modes,
+                len(self.settings),
+                orphans,
+                space.defers_all,
             )
         )
         space.savepoints.append(len(space.log))
@@ -369,12 +388,14 @@ class RowTransaction:
         space.finish_queries()
         if space.engine.in_transaction:
             is_cut = length < len(space.log)
-            self.needs_full_check |= self.writes_pages and is_cut and length > 0
             if number < 0 or (is_cut and space.replayed_count and not self.writes_pages and space.has_shadow_rows()):
                 space.reset()
             else:
                 space.run(f"ROLLBACK TO q{number}")
         space.definition_count += space.has_definitions
+        if space.deferrals.modes != savepoint.modes and space.defers_all != savepoint.defers_all:
+            space.defers_all = savepoint.defers_all  # SET CONSTRAINTS has set it
+            space.engine.pragma("defer_foreign_keys", int(space.defers_all))
         undone, space.deferrals.modes = space.log[length:], savepoint.modes
         for result in self.results:
             if result.position > length:
@@ -387,6 +408,11 @@ class RowTransaction:
             self.uses[savepoint.use_count :],
             self.settings[savepoint.setting_count :],
         )
+        if savepoint.orphans is not None:
+            rows, count = savepoint.orphans
+            self.orphans.rows = rows[:count]
+        elif self.writes_pages:
+            self.find_orphans_of_log()
         if self.branch is not None:
             self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:

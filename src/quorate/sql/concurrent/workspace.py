@@ -39,7 +39,7 @@ from quorate.sqlcore import (
 
 LOG_BYTES_MAX: Final = 256 << 20
 """A transaction whose log needs more memory continues as a branch, which needs no log."""
-_ROW_BYTES: Final = 250
+ROW_BYTES: Final = 250
 _FOREIGN_KEYS, _TRIGGERS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER
 
 Stop = tuple[int, Callable[[], object]]
@@ -48,6 +48,12 @@ Stop = tuple[int, Callable[[], object]]
 
 class SchemaChangedError(Exception):
     """The running statement was compiled for another schema. It has had no effect."""
+
+
+def is_about_foreign_key(error: Exception) -> bool:
+    """Return whether an error reports a missing parent. That of RESTRICT has another code."""
+    code = getattr(error, "extendedresult", None) or getattr(error, "sqlite_errorcode", None)
+    return code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY
 
 
 class PinnedSession(Session):
@@ -109,6 +115,8 @@ class Recorder:
         self.size_bytes = 0
         # Whether a change could not be recorded.
         self.has_failed = False
+        # The tables whose position in `sqlite_sequence` a statement of the transaction has set.
+        self.repositioned: dict[str, None] = {}
         # The running statement, which has the methods of these functions.
         self.run: Any = None
         engine.preupdate_hook(self._record, id=Recorder)
@@ -118,6 +126,8 @@ class Recorder:
 
     def _record(self, update: apsw.PreUpdate) -> None:
         if (changes := self.changes) is None:
+            if update.table_name == "sqlite_sequence":
+                self.repositioned |= {str(row[0]): None for row in (update.old, update.new) if row}
             return
         try:
             old, new = update.old, update.new
@@ -125,7 +135,7 @@ class Recorder:
             self.changes, self.has_failed = None, True
             return
         changes.append(RowChange(update.table_name, update.rowid, old, update.rowid_new, new))
-        self.size_bytes += _ROW_BYTES + sum(map(getsizeof, (old or ()) + (new or ())))
+        self.size_bytes += ROW_BYTES + sum(map(getsizeof, (old or ()) + (new or ())))
         if self.size_bytes > LOG_BYTES_MAX or (new is None and update.blob_write >= 0):
             self.changes, self.has_failed = None, True
 
@@ -153,6 +163,7 @@ class Workspace:
         # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
         self.has_definitions, self.definition_count = False, 1
         self._planner: tuple[bytes, Planner] | None = None
+        self._own_schema: tuple[int, Schema] | None = None
 
     @property
     def has_foreign_keys(self) -> bool:
@@ -170,6 +181,17 @@ class Workspace:
                 known = store.planner = (self.head.schema, Planner(self.engine))
             self._planner = known
         return self._planner[1]
+
+    @property
+    def schema(self) -> Schema:
+        """That of the shown version, with the definitions of the transaction."""
+        if self.session.pinned is None:
+            return Schema(self.engine)
+        if not self.has_definitions:
+            return self.planner.schema
+        if self._own_schema is None or self._own_schema[0] != self.definition_count:
+            self._own_schema = (self.definition_count, Schema(self.engine))
+        return self._own_schema[1]
 
     def forget_schema(self) -> None:
         """Note that SQLite may have read or made another schema."""
@@ -273,12 +295,42 @@ class Workspace:
             return self.deferrals.is_immediate(key)
         return not (key.is_deferred or self.defers_all)
 
-    def check_immediate(self, changes: list[RowChange]) -> None:
-        """Raise IntegrityError if some changes, which were made, violate a constraint that is not deferred."""
-        schema, is_due = self.planner.schema, self.deferrals.is_immediate
-        checks_references = self.has_foreign_keys and (self.deferrals.modes or not self.defers_all)
-        if checks_references and (key := broken_reference(self.engine, schema, changes, is_due)):
+    @property
+    def counts_violations(self) -> bool:
+        """Whether SQLite's count of violated deferred foreign keys is above zero. See `orphans.py`."""
+        return bool(self.engine.status(apsw.SQLITE_DBSTATUS_DEFERRED_FKS)[0])
+
+    def clear_violation_count(self) -> None:
+        """Set that count to zero, which the pragma does on the side. SQLite then compiles all statements again."""
+        was_on = self.engine.pragma("defer_foreign_keys")
+        self.engine.pragma("defer_foreign_keys", 0)
+        self.engine.pragma("defer_foreign_keys", was_on)
+
+    def may_be_miscounted(self, error: Exception | None) -> bool:
+        """Return whether an error may only be due to old orphans, which typed definitions allow."""
+        is_counted = isinstance(error, apsw.ConstraintError) and is_about_foreign_key(error)
+        return is_counted and self.file.has_library and self.engine.in_transaction
+
+    @contextlib.contextmanager
+    def without_refusals(self) -> Iterator[None]:
+        """Keep SQLite from failing a statement for a foreign key. The caller checks the rows."""
+        self.engine.pragma("defer_foreign_keys", 1)
+        try:
+            yield
+        finally:
+            self.engine.pragma("defer_foreign_keys", int(self.defers_all))
+
+    def check_references(self, changes: list[RowChange]) -> None:
+        """Raise IntegrityError if some changes, which were made, violate a foreign key that is not deferred."""
+        if self.has_foreign_keys and (
+            key := broken_reference(self.engine, self.planner.schema, changes, self.is_immediate)
+        ):
             raise broken_foreign_key(key)
+
+    def check_immediate(self, changes: list[RowChange]) -> None:
+        """Like `check_references`, and for exclusions too."""
+        schema, is_due = self.planner.schema, self.deferrals.is_immediate
+        self.check_references(changes)
         for exclusion, _ in conflicts_of(self.engine, schema, changes):
             if is_due(exclusion):
                 raise exclusion.error()
@@ -332,6 +384,11 @@ class Workspace:
         self.session.on_commit = on_commit
         try:
             self.run("COMMIT")
+        except apsw.ConstraintError as error:
+            if not is_about_foreign_key(error) or self.counts_violations:
+                raise
+            self.clear_violation_count()  # it is below zero, because old orphans have got their parent
+            self.run("COMMIT")
         finally:
             self.session.on_commit = None
 
@@ -367,6 +424,7 @@ class Workspace:
             self.session.pinned = None
             self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()
+            self.recorder.repositioned.clear()
             self.log, self.savepoints, self.defers_all = [], [], False
             self.recorder.size_bytes = self.replayed_count = 0
             self.session.stop_writing()

@@ -13,6 +13,7 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
+from quorate.sql.concurrent.defaults import check_defaults, defaults_of
 from quorate.sql.concurrent.holder import describe_wait, in_parts
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
@@ -20,6 +21,7 @@ from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
+from quorate.sql.concurrent.workspace import is_about_foreign_key
 from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
 from quorate.sql.dbapi.statements import Steps
@@ -31,7 +33,6 @@ _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
     apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
     apsw.SQLITE_CONSTRAINT_ROWID,
-    apsw.SQLITE_CONSTRAINT_FOREIGNKEY,
 )
 
 
@@ -123,7 +124,7 @@ class LockingStatement:
             run.undo()
             space.move(space.head)
             run.name_foreign_key()
-            if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS:
+            if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
                 obstacles = run.obstacles()
         written, deferred = space.planner.keys.of_changes(
             space.engine,
@@ -149,6 +150,8 @@ class LockingStatement:
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
             raise run.error
+        if self._tx.old_defaults:
+            check_defaults(space, self._tx.old_defaults, self._text, run.changes)
         run.keep()
         entries = run.log_entries()
         space.log += entries
@@ -304,12 +307,16 @@ class LockingStatement:
         for answer in self._doubts:
             self._check_rows(run, answer.changed or {})
         run.keep()
+        defaults = defaults_of(space.engine, run.changes) if head.schema != snapshot.schema else {}
         length, reached = len(space.log), list[int]()
         try:
             space.log += run.changes if run.error is None else ()
             space.show(head, [(length, partial(reached.append, length))])
             if run.error is not None and not _is_repeated(run, _outcome(run)):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
+            if run.error is None and defaults:
+                current = defaults_of(space.engine, run.changes)
+                self._tx.old_defaults |= {column: old for column, old in defaults.items() if old != current[column]}
             if run.error is None and space.has_foreign_keys:
                 self._check_actions(run)
             if run.error is None:

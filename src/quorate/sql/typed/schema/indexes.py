@@ -31,6 +31,8 @@ def create_index(editor: Editor, parser: DefinitionParser, *, is_unique: bool = 
     editor.lock(keys=[editor.find(index.table).name] * needs_lock)
     if not (may_exist and folded(name) in editor.catalog.by_name):
         add_index(editor, index)
+        if is_unique and not needs_lock and editor.tx.branch is not None:
+            editor.tx.branch.indexed.append(editor.find(index.table).name)
 
 
 def add_index(editor: Editor, index: IndexDefinition) -> None:

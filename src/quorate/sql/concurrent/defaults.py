@@ -1,0 +1,46 @@
+"""Finds a write that has used a default which another transaction has replaced since the snapshot.
+
+PostgreSQL reads the current definition at every level. Here a snapshot includes the schema, so such a write fails, and
+gets the new default when its transaction runs again.
+"""
+
+from collections.abc import Sequence
+from typing import Any, TypeAlias
+
+import apsw
+
+from quorate.sql.concurrent.row_keys import as_stored
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import not_serializable
+from quorate.sqlcore import ColumnFacts, RowChange, Tokens, folded, pragma_rows
+
+Defaults: TypeAlias = dict[tuple[str, int], str]
+"""Expressions, by table and place of the column."""
+
+
+def defaults_of(engine: apsw.Connection, changes: Sequence[RowChange]) -> Defaults:
+    """Return the defaults of the tables of some changes and locks."""
+    tables = {change.table: None for change in changes}
+    return {(name, row[0]): row[4] or "NULL" for name in tables for row in pragma_rows(engine, "table_xinfo", name)}
+
+
+def check_defaults(space: Workspace, old: Defaults, text: str, changes: Sequence[RowChange]) -> None:
+    """Raise SerializationFailure if a statement may have stored one of some defaults."""
+    for (table, place), default in old.items():
+        column = space.planner.schema.table(space.engine, table).columns[place]
+        tokens = Tokens(text)
+        is_named = folded(column.name) in map(tokens.name, range(len(tokens)))
+        values = [
+            one.new[place]
+            for one in changes
+            if one.table == table and one.new and (is_named or one.old is None or one.old[place] != one.new[place])
+        ]
+        if values and _may_give(space.engine, column, default, values):
+            raise not_serializable(f"another transaction has changed the default of {table}.{column.name}")
+
+
+def _may_give(engine: apsw.Connection, column: ColumnFacts, default: str, values: list[Any]) -> bool:
+    """Return whether one of some values can come from a default. Only a constant is evaluated."""
+    tokens = Tokens(default)
+    is_constant = all(word in ("null", "true", "false", "-") or word[0] in "'0123456789" for word in tokens.words)
+    return not is_constant or as_stored(column, engine.execute(f"SELECT {default}").get) in values

@@ -1,0 +1,233 @@
+"""Finds the rows that a transaction without a log leaves without their parents.
+
+SQLite only counts violations of foreign keys: one up for each orphan that it makes, and one down for each that goes.
+That is wrong as soon as there are old orphans, as under a key that is NOT VALID. Removing one cancels a new one, and
+saving one unchanged counts as new. Nor does SQLite count what a replay or TRUNCATE repairs.
+
+So each write is followed by a look at the rows that it has changed. An orphan of an immediate key fails the statement.
+One of a deferred key is remembered, and looked at again before the commit. SQLite's count is then cleared. It remains
+in use only for what this module cannot see: temporary and attached tables, and SQLite's own DROP TABLE.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from sys import getsizeof
+from typing import Final, NamedTuple, TypeVar
+
+import apsw
+
+from quorate.sql.concurrent.workspace import ROW_BYTES, Workspace
+from quorate.sql.databases.errors import broken_foreign_key
+from quorate.sqlcore import (
+    ForeignKey,
+    RowChange,
+    Schema,
+    TableFacts,
+    Values,
+    added_references,
+    children_clause,
+    folded,
+    identity_of,
+    quoted,
+    removed_parents,
+)
+
+T = TypeVar("T")
+
+WATCHED_BYTES_MAX: Final = 16 << 20
+"""After a statement with more changes, it is cheaper to search their tables."""
+
+
+class Orphan(NamedTuple):
+    """A row that lacked its parent after some statement, with the schema of that time."""
+
+    schema: Schema
+    key: ForeignKey
+    identity: Values
+
+
+def _query(child: TableFacts, key: ForeignKey) -> str:
+    """Return the query for the identities and the references of all orphans of a key."""
+    own = [f"child.{quoted(one.name)}" for one in key.child_columns]
+    equal = " AND ".join(f"parent.{quoted(a.name)} = +{b}" for a, b in zip(key.parent_columns, own, strict=True))
+    conditions = [f"{name} IS NOT NULL" for name in own]
+    conditions.append(f"NOT EXISTS (SELECT 1 FROM main.{quoted(key.parent)} AS parent WHERE {equal})")
+    columns = ", ".join([*child.identity, *(f"CAST({name} AS BLOB)" for name in own)])
+    return f"SELECT {columns} FROM main.{quoted(child.name)} AS child WHERE {' AND '.join(conditions)}"
+
+
+def _lacks_parent(engine: apsw.Connection, row: Orphan) -> bool:
+    child = row.schema.table(engine, row.key.child)
+    if (query := child.statements.get((Orphan, row.key))) is None:
+        query = _query(child, row.key) + "".join(f" AND {name} = ?" for name in child.identity)
+        child.statements[Orphan, row.key] = query
+    return bool(engine.execute(query, row.identity).fetchall())
+
+
+class _Watch:
+    """The changes of one run of a statement."""
+
+    def __init__(self) -> None:
+        self.changes: list[RowChange] = []
+        # The tables of the changes that are not listed, because they are too large or cannot be read.
+        self.unlisted: dict[str, None] = {}
+        self.change_count = 0
+        self.has_local_changes = False
+        self._size_bytes = 0
+
+    def record(self, update: apsw.PreUpdate) -> None:
+        self.change_count += 1
+        if update.database_name != "main":
+            self.has_local_changes = True
+        elif self._size_bytes > WATCHED_BYTES_MAX:
+            self.unlisted[update.table_name] = None
+        else:
+            try:
+                change = RowChange(update.table_name, update.rowid, update.old, update.rowid_new, update.new)
+            except (apsw.RangeError, UnicodeDecodeError):
+                self.unlisted[update.table_name] = None
+                return
+            self.changes.append(change)
+            self._size_bytes += ROW_BYTES + sum(map(getsizeof, (change.old or ()) + (change.new or ())))
+
+
+class Orphans:
+    """Those of one transaction."""
+
+    def __init__(self, space: Workspace) -> None:
+        # It only grows or is replaced, so a savepoint needs no copy of it.
+        self.rows: list[Orphan] = []
+        self._space = space
+        # The rows that were ever in doubt. If an update gives one a new identity, the doubt has to follow it.
+        self._followed: set[tuple[ForeignKey, Values]] = set()
+
+    def add_from(self, schema: Schema, changes: Sequence[RowChange]) -> None:
+        """Remember the orphans of some changes, which were made."""
+        self._add(self._left_by(schema, changes))
+
+    def _add(self, rows: list[Orphan]) -> None:
+        self.rows += rows
+        self._followed.update((row.key, row.identity) for row in rows)
+
+    def _left_by(self, schema: Schema, changes: Sequence[RowChange]) -> list[Orphan]:
+        engine = self._space.engine
+        doubtful: dict[tuple[ForeignKey, Values], None] = {}
+        for change in changes:
+            if change.is_lock or change.table.startswith("sqlite_"):
+                continue
+            table = schema.table(engine, change.table)
+            if change.new is not None and table.references:
+                keys = [key for key, _ in added_references(table, change)]
+                new = identity_of(table, change.new_rowid, change.new)
+                if change.old is not None and (old := identity_of(table, change.old_rowid, change.old)) != new:
+                    keys += [key for key in table.references if (key, old) in doubtful or (key, old) in self._followed]
+                for key in keys:
+                    doubtful[key, new] = None
+            for key, values in removed_parents(table, change):
+                columns = ", ".join(schema.table(engine, key.child).identity)
+                for identity in engine.execute(f"SELECT {columns} {children_clause(key)}", values):
+                    doubtful[key, identity] = None
+        rows = (Orphan(schema, key, identity) for key, identity in doubtful)
+        return [row for row in rows if _lacks_parent(engine, row)]
+
+    # -- statements --------
+
+    def checked(self, write: Callable[[], T], is_due: Callable[[ForeignKey], bool]) -> T:
+        """Run a write, and take it back if it violates a constraint that is not deferred."""
+        space = self._space
+        was_counting = space.counts_violations
+        count = space.engine.total_changes() - space.uncounted
+        watch = _Watch()
+        space.run("SAVEPOINT checked")
+        try:
+            try:
+                result = self._watched(write, watch)
+            except Exception as error:
+                if space.may_be_miscounted(error):  # the caller may try again
+                    self._undo(count)
+                elif space.engine.in_transaction and space.engine.total_changes() - space.uncounted != count:
+                    self.add_from(space.schema, watch.changes)  # those of earlier items, or before OR FAIL
+                raise
+            with self._undone_on_error(count):
+                # One change cannot cancel itself, so here the count saves the search of a whole table.
+                if watch.unlisted and (watch.change_count > 1 or space.counts_violations or self.rows):
+                    result, rows = self._by_search(write, result, watch, count)
+                else:
+                    rows = self._left_by(space.schema, watch.changes) if watch.changes else []
+                space.deferrals.check_statement(space.engine)
+                for row in rows:
+                    if is_due(row.key):
+                        raise broken_foreign_key(row.key)
+            self._add(rows)
+            if space.counts_violations and not (was_counting or watch.has_local_changes):
+                space.clear_violation_count()
+            return result
+        finally:
+            if space.engine.in_transaction:
+                space.run("RELEASE checked")
+
+    def _watched(self, write: Callable[[], T], watch: _Watch) -> T:
+        engine = self._space.engine
+        if self._space.has_foreign_keys:
+            engine.preupdate_hook(watch.record, id=_Watch)
+        try:
+            return write()
+        finally:
+            engine.preupdate_hook(None, id=_Watch)
+
+    @contextmanager
+    def _undone_on_error(self, count: int) -> Iterator[None]:
+        try:
+            yield
+        except BaseException:
+            if self._space.engine.in_transaction:
+                self._undo(count)
+            raise
+
+    def _undo(self, count: int) -> None:
+        self._space.run("ROLLBACK TO checked")
+        self._space.uncounted = self._space.engine.total_changes() - count
+
+    def _by_search(self, write: Callable[[], T], result: T, watch: _Watch, count: int) -> tuple[T, list[Orphan]]:
+        """Search whole tables. If they have orphans, only the state before the write tells which ones are old."""
+        engine = self._space.engine
+        schema = self._space.schema
+        names = watch.unlisted | {change.table: None for change in watch.changes}
+        tables = [schema.table(engine, name) for name in names if not name.startswith("sqlite_")]
+        keys = {key: None for table in tables for key in table.references + table.referrers}
+        if not self._search(keys):
+            return result, []
+        self._undo(count)
+        old = set(self._search(keys))
+        result = write()
+        new = [pair for pair in self._search(keys) if pair not in old]
+        return result, [Orphan(schema, key, row[: -len(key.child_columns)]) for key, row in new]
+
+    def _search(self, keys: Iterable[ForeignKey]) -> list[tuple[ForeignKey, Values]]:
+        engine = self._space.engine
+        schema = self._space.schema
+        return [(key, row) for key in keys for row in engine.execute(_query(schema.table(engine, key.child), key))]
+
+    # -- the end --------
+
+    def check(self, is_due: Callable[[ForeignKey], bool]) -> None:
+        """Raise IntegrityError if a row still lacks its parent. Otherwise forget the rows of the keys that are due."""
+        if not self.rows:
+            return
+        engine = self._space.engine
+        schema = self._space.schema
+        altered: dict[tuple[Schema, str], None] = {}
+        for row in self.rows:
+            is_same = schema.entries.get(folded(row.key.child)) == row.schema.entries[folded(row.key.child)]
+            if not is_same or row.key not in schema.table(engine, row.key.child).references:
+                altered[row.schema, row.key.child] = None
+            elif is_due(row.key) and _lacks_parent(engine, row):
+                raise broken_foreign_key(row.key)
+        # A table may have been renamed or rebuilt, so its row can be in any table whose definition has changed since.
+        # PostgreSQL refuses to alter a table with pending checks.
+        for earlier, child in altered:
+            for name, entry in schema.entries.items():
+                if schema.stored_table(name) and (entry.name == child or earlier.entries.get(name) != entry):
+                    for key, _ in self._search(filter(is_due, schema.table(engine, entry.name).references)):
+                        raise broken_foreign_key(key)
+        self.rows = [row for row in self.rows if not is_due(row.key)]

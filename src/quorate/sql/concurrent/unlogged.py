@@ -1,0 +1,32 @@
+"""Runs a write of a transaction that has no log, with the checks of `orphans.py` in place of SQLite's count."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import apsw
+
+from quorate.sql.concurrent.runs import find_foreign_key
+from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.dbapi.results import Outcome
+
+
+def write_checked(
+    tx: RowTransaction, text: str, run: Callable[[Sequence[Any]], Outcome], items: Sequence[Any], *, is_plain: bool
+) -> Outcome:
+    """Run a statement for some items. If SQLite refuses it for a foreign key, find out whether that is right."""
+    space = tx.space
+    try:
+        return tx.orphans.checked(partial(run, items), space.is_immediate)
+    except apsw.ConstraintError as error:
+        if not space.may_be_miscounted(error):
+            if is_plain and space.file.has_library and len(items) == 1 and str(error).startswith("FOREIGN KEY"):
+                find_foreign_key(space, error, text, items[0])  # for RESTRICT
+            raise
+        if len(items) == 1 and not is_plain:  # only SQLite checks the keys of temporary tables
+            raise
+    if len(items) > 1:  # those before the one that fails stay
+        done = [write_checked(tx, text, run, [one], is_plain=is_plain) for one in items]
+        return Outcome([row for one in done for row in one.rows], (), sum(one.changed_count for one in done))
+    with space.without_refusals():
+        return tx.orphans.checked(partial(run, items), space.is_immediate)
