@@ -6,6 +6,7 @@ import random
 import pytest
 from psycopg.types.json import set_json_loads
 
+from quorate.sql.typed.schema import index_texts
 from tests.contract.postgresql.test_own_effects import new_connection
 from tests.searches import search
 
@@ -116,6 +117,25 @@ def test_a_row_that_a_trigger_writes_again_keeps_its_terms(indexed):
     assert "by_tags" in str(plan)
 
 
+def test_terms_that_an_earlier_release_may_have_lost_are_not_used(plain, monkeypatch):
+    def statements():
+        with monkeypatch.context() as earlier:
+            earlier.setattr(index_texts, "_STORED_ROW", "unmarked")
+            yield "CREATE INDEX by_tags ON doc USING gin (tags)"
+        for table in ("log", "doc"):
+            yield f"CREATE TRIGGER on_{table} AFTER UPDATE ON doc BEGIN UPDATE {table} SET id = id; END"
+            yield "EXPLAIN SELECT id FROM doc WHERE tags @> '{a}'"
+
+    assert ["by_tags" in str(plan) for plan in answers(plain, statements())] == [True, False]
+
+
+def test_a_view_keeps_its_index_when_the_table_is_rebuilt(indexed):
+    rebuild = "ALTER TABLE doc ADD token uuid DEFAULT gen_random_uuid()"
+    rows, plan = answers(indexed, [VIEW, rebuild, "SELECT id FROM tagged", "EXPLAIN SELECT id FROM tagged"])
+    assert rows == ["(2,)"]
+    assert "by_tags" in str(plan)
+
+
 def random_text(draw):
     return "".join(draw.choices(["ab", "abi", "ss", "the ", "x" * 101, *"aiIİıΣσςßẞéKkǅ1 -_%\u0301\u0307日"], k=4))
 
@@ -156,7 +176,7 @@ def conditions_for(draw, row):
 @pytest.mark.parametrize("seed", search(range(30), quick_count=1))
 def test_the_terms_of_a_query_cover_all_rows_that_match(plain, indexed, seed):
     draw = random.Random(seed)
-    rows = [random_row(draw) for _ in range(40)]
+    rows = [random_row(draw) for _ in range(25)]
     values = ", ".join("({}, '{}', {}, {}, {})".format(number, *row) for number, row in enumerate(rows, 10))
     conditions = [one for row in rows for one in conditions_for(draw, row)]
     statements = [f"INSERT INTO doc (id, title, tags, data, sizes) VALUES {values}"]

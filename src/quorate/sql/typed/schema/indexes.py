@@ -79,10 +79,10 @@ def find_index(editor: Editor, name: str) -> IndexDefinition:
     return index
 
 
-def drop_index(editor: Editor, name: str) -> None:
-    """Drop what exists of an index."""
+def drop_index(editor: Editor, name: str, *, is_rebuilt: bool = False) -> None:
+    """Drop what exists of an index. Views stop using its terms, unless the caller creates the same index again."""
     tables = {folded(one.name) for one in helpers_of(editor, name) if one.kind == "table"}
-    if tables:
+    if tables and not is_rebuilt:
         _remove_lookups(editor, editor.catalog.mentioning(TERMS_PREFIX, "view", "trigger"), tables)
     for entry in filter(None, [*helpers_of(editor, name), editor.catalog.by_name.get(folded(name))]):
         editor.run(f"DROP {entry.kind} {quoted(entry.name)}")
@@ -91,6 +91,8 @@ def drop_index(editor: Editor, name: str) -> None:
 def remove_lookups_from_triggers(editor: Editor) -> None:
     """Keep triggers, and the views that they read, from using terms. Those of the changed row may come later."""
     catalog = editor.catalog
+    if not catalog.mentioning("pg_term_ranges", "view", "trigger"):
+        return
     users = [one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name)]
     for user in users:
         named = (catalog.by_name.get(name) for name in names_in(user))

@@ -99,7 +99,7 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     name, schema, last_id = quoted(table.name), editor.schema_of(table.name), identities.last_id(editor, table.name)
     derived = [one for one in old.all_indexes if helpers_of(editor, one.name)]
     for index in derived:
-        drop_index(editor, index.name)
+        drop_index(editor, index.name, is_rebuilt=True)
     attached = [one for kind in ("index", "trigger") for one in editor.catalog.attached(table.name, kind)]
     texts = [
         one.sql.replace(
