@@ -9,6 +9,7 @@ import sqlalchemy as sa
 
 import quorate.sql
 import quorate.sync
+from quorate.sql.typed.float_literals import FloatLiteral
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore import POSTGRESQL, SQLITE, split_script
 
@@ -99,6 +100,12 @@ def test_a_statement_of_many_lines_is_read_once(rules):
         began_s = time.thread_time()
         assert len(list(split_script([start, *[line] * 20_000], rules))) == 1
         assert time.thread_time() - began_s < 2
+
+
+def test_a_float_literal_stays_a_float_only_in_columns_of_floats_or_without_a_type(sql):
+    sql.execute("CREATE TABLE u (untyped, rough float8, whole int)")
+    sql.executemany("INSERT INTO u VALUES (?, ?, ?)", [[FloatLiteral(2.5)] * 3, [None] * 3])
+    assert sql.execute("SELECT * FROM u").fetchall() == [(2.5, 2.5, 3), (None, None, None)]
 
 
 def test_sqlalchemy_computes_with_the_type_of_a_big_integer(sql):

@@ -157,6 +157,31 @@ class _Clauses:
         return _Use.IN_DOLLAR_QUOTES if token.kind == "string" and token.text[0] == "$" else _Use.IN_QUOTES
 
 
+def _uses_between(pieces: list[str], clauses: _Clauses) -> list[_Use]:
+    """Return the use of each placeholder. Those in the middle of `%s, %s, %s, %s` have the same, so one is examined."""
+    examined: list[str] = []
+    counts: list[int] = []  # for how many placeholders the one before each of these pieces stands
+    for piece in pieces:
+        if piece == ", " and examined[-2:] == [", ", ", "]:
+            counts[-1] += 1
+        else:
+            examined.append(piece)
+            counts.append(1)
+    # With a digit for each placeholder, the text has the tokens that PostgreSQL would get for numbers.
+    tokens = list(lex("0".join(examined), POSTGRESQL, with_comments=True))
+    ends = list(accumulate(len(piece) + 1 for piece in examined))
+    uses: list[_Use] = []
+    place = 0
+    for token, following in zip(tokens, [*tokens[1:], None], strict=False):
+        while ends[place] <= token.end:
+            place += 1
+            use = clauses.use_before(following) if token.text == "0" else clauses.use_inside(token)
+            uses += [use] * counts[place]
+        if token.kind != "comment":
+            clauses.add(token.text.lower())
+    return uses
+
+
 def _written(value: Any, use: _Use) -> str:
     """Return the text for a placeholder. Unlike with psycopg, a value cannot end the quote or comment around it."""
     text = as_literal(value)
@@ -174,7 +199,11 @@ def _written(value: Any, use: _Use) -> str:
 def _as_read(number: float | Decimal, use: _Use) -> float | Decimal:
     """Return a number with the type of its literal: PostgreSQL takes 1.5 for a decimal, and 4 for an integer."""
     if isinstance(number, float):
-        return Decimal(float.__repr__(number)) if math.isfinite(number) else number
+        if not math.isfinite(number):
+            return number
+        if use is _Use.NEW_VALUE:
+            return _typed.FloatLiteral(number or 0.0)  # a decimal has no negative zero
+        return Decimal(float.__repr__(number))
     # A column stores the same for both types, and rows whose values have equal types are inserted together.
     if use is not _Use.NEW_VALUE and number.as_tuple().exponent == 0:
         return int(number)
@@ -186,19 +215,8 @@ class QueryTemplate:
 
     def __init__(self, query: str) -> None:
         self._split = split_at_placeholders(query)
-        self._uses: list[_Use] = []
-        # With a digit for each placeholder, the text has the tokens that PostgreSQL would get for numbers.
-        sample = "0".join(self._split.pieces)
-        offsets = (end - 1 for end in accumulate(len(piece) + 1 for piece in self._split.pieces))
-        offset = next(offsets)
-        tokens = list(lex(sample, POSTGRESQL, with_comments=True))
         clauses = _Clauses()
-        for token, following in zip(tokens, [*tokens[1:], None], strict=False):
-            while offset < token.end:
-                self._uses.append(clauses.use_before(following) if token.text == "0" else clauses.use_inside(token))
-                offset = next(offsets)
-            if token.kind != "comment":
-                clauses.add(token.text.lower())
+        self._uses = _uses_between(self._split.pieces, clauses)
         verb = next(filter(None, clauses.words), "")
         is_compiled = verb in _typed.COMPILED_VERBS and ";" not in clauses.words[:-1]
         # The text for `bound_values`, or None if the values must be written.
@@ -211,8 +229,7 @@ class QueryTemplate:
         if self._uses:
             values = zip(self._split.values(params), self._uses, strict=True)
             return [_as_read(one, use) if isinstance(one, (float, Decimal)) else one for one, use in values]
-        # The text may have the placeholders of a typed connection.
-        if isinstance(params, (tuple, list)):
+        if isinstance(params, (tuple, list)):  # the text may have the placeholders of a typed connection
             return [_as_read(one, _Use.OPERAND) if isinstance(one, (float, Decimal)) else one for one in params]
         return params
 

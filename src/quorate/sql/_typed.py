@@ -1,6 +1,7 @@
 """What Django and the command line need of typed connections. Importing it loads the compiler."""
 
 from quorate.sql.dbapi.statements import words_of
+from quorate.sql.typed.float_literals import FloatLiteral
 from quorate.sql.typed.plain_statements import COMPILED_VERBS
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
@@ -13,6 +14,7 @@ __all__ = [
     "TYPE_NAMES",
     "Catalog",
     "ColumnDefinition",
+    "FloatLiteral",
     "Hints",
     "IndexDefinition",
     "Reader",

@@ -15,13 +15,15 @@ COMMENT_KINDS: Final = ("comment", "open_comment")
 
 # SQLite takes a byte order mark for white space; `cat` leaves one between two scripts.
 _SPACE: Final = r"[\s\ufeff]*+"
-_LETTER: Final = r"[A-Za-z_\x80-\U0010ffff]"
-_IN_WORD: Final = r"[\w$\x80-\U0010ffff]"
+# All characters beyond ASCII are letters. These sets name what they lack, because a large range is slow to compile.
+_LETTER: Final = r"[^\x00-@\[-^`{-\x7f]"  # with the underscore
+_IN_TAG: Final = r"[^\x00-/:-@\[-^`{-\x7f]"  # also digits
+_IN_WORD: Final = r"[^\x00-\#%-/:-@\[-^`{-\x7f]"  # also the dollar sign
 _STRING: Final = r"'(?:[^']++|'')*+'"
 _ESCAPED_STRING: Final = r"'(?:[^'\\]++|''|\\.)*+'"
 _NAME: Final = r'"(?:[^"]++|"")*+"'
 _BACKQUOTED: Final = r"`(?:[^`]++|``)*+`"
-_TAG: Final = rf"\$(?:{_LETTER}[\w\x80-\U0010ffff]*+)?\$"
+_TAG: Final = rf"\$(?:{_LETTER}{_IN_TAG}*+)?\$"
 _FLAT_COMMENTS: Final = r"(?P<comment>--[^\n]*+|/\*.*?\*/)|(?P<open_comment>/\*.*)"
 # In PostgreSQL, two strings are one if a line ends between them.
 _GAP: Final = r"[ \t\f]*+(?:--[^\n\r]*+)?[\n\r](?:\s++|--[^\n\r]*+)*+"

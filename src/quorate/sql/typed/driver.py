@@ -26,6 +26,7 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
+from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
@@ -244,19 +245,15 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, False, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if len(items) > 1 and (
-                prepared.pinned
-                or prepared.source
-                or (prepared.steps and prepared.steps.returning)
-                or isinstance(parsed.tree, nodes.Query)
-            ):
+            if len(items) > 1 and (prepared.pinned or prepared.source or (prepared.steps and prepared.steps.returning)):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             if prepared.ids:
                 self._last_values.forget(prepared.ids)
             try:
                 run = self._run_skipping if prepared.source else self._run_prepared
-                rows, _, count = run(prepared, [with_spellings(values, prepared.spelled) for _, values in items])
+                given = (with_decimals(values, prepared.decimals) for _, values in items)
+                rows, _, count = run(prepared, [with_spellings(values, prepared.spelled) for values in given])
                 decode = (
                     self.own_decoder(prepared.columns)
                     if self.own_decoder and not parsed.explanation

@@ -11,6 +11,7 @@ from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
 from quorate.sql.typed.effects import effects_of
+from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
@@ -61,7 +62,7 @@ class Parsed(NamedTuple):
                 or f"a sequence of {self.position_count}"
             )
             raise ProgrammingError(f"the parameters do not match the statement, which needs {wanted}")
-        return tuple([None if one is None else library.type_of(one) for one in given]), list(map(library.encode, given))
+        return tuple([None if one is None else parameter_type(one) for one in given]), list(map(library.encode, given))
 
 
 def _parse(text: str) -> Parsed:
@@ -94,6 +95,7 @@ class Prepared:
         self.order, self.pinned = compiled.order, compiled.pinned
         self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
         self.spelled: frozenset[int] = frozenset()
+        self.decimals: Sequence[int] = ()
         self.steps = compiled.steps
         self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
@@ -156,11 +158,13 @@ class TypedSchema:
         for one in (variants := self._statements.get(key := (parsed.text, types, zone), [])):
             if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
                 return one
+        decided, decimals = decided_types(parsed.tree, self, types)
         with in_zone(zone):
-            compiled = compile_tree(parsed.tree, self, types, values, effects=effects_of(parsed.tree, self.catalog))
+            compiled = compile_tree(parsed.tree, self, decided, values, effects=effects_of(parsed.tree, self.catalog))
         if parsed.explanation:
             compiled = compiled.source or compiled
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
+        one.decimals = decimals
         one.spelled = spelled_parameters(parsed.tree, self.catalog)
         if self._length > _KEPT_LENGTH_MAX:
             self._statements, self._length = {}, 0
