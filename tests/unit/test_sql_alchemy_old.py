@@ -157,3 +157,16 @@ def test_upgrade_continues_the_ids_with_a_sequence(old, new):
     old.commit()
     upgrade_tables(new, table.metadata)
     assert new.scalar(table.insert().returning(table.c.id)) == 8
+
+
+def test_after_an_upgrade_the_old_dialect_reads_wide_decimals_and_refuses_durations(old, new):
+    table = sa.Table("t", sa.MetaData(), sa.Column("wide", sa.Numeric(30, 2)), sa.Column("wait", sa.Interval))
+    table.create(old)
+    old.execute(table.insert().values(wide=DIME, wait=timedelta(days=1)))
+    old.commit()
+    with new.begin():
+        upgrade_tables(new, table.metadata)
+    for statement in (table.delete().where(table.c.wait < timedelta(hours=1)), select(table.alias())):
+        with pytest.raises(exc.NotSupportedError, match=r"t\.wait .* quorate://"):
+            old.execute(statement)
+    assert old.execute(select(table.c.wide, table.c.wide * 3)).all() == [(DIME, 3 * DIME)]

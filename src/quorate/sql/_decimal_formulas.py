@@ -150,8 +150,12 @@ def _round(amount: Amount, places: Amount) -> Amount:
     # SQLite rounds 2.675 down, because its float is a little less. The float of 267.5 is exact.
     units = _first_digits(fill("{0} * pow(10, {1})", amount.value, places.value))
     value = _first_digits(fill("round({0}) / pow(10, {1})", units, places.value))
-    value = fill("iif(typeof({0}) = 'integer' AND {1} >= 0, {0}, {2})", amount.estimate, places.value, value)
-    return Amount(value, fill("round({0} * 1.000000000000001, {1})", amount.estimate, places.value))
+    estimate = fill("round({0} * 1.000000000000001, {1})", amount.estimate, places.value)
+    unless_whole = "iif(typeof({0}) = 'integer' AND {1} >= 0, {0}, {2})"
+    return Amount(
+        fill(unless_whole, amount.estimate, places.value, value),
+        fill(unless_whole, amount.estimate, places.value, estimate),
+    )
 
 
 def calculate(operation: str, left: Amount, right: Amount) -> Amount:

@@ -18,9 +18,12 @@ from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import Location, locate_database
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
+from quorate.sql._old_durations import refuse_upgraded
+from quorate.sqlcore import Tokens, quoted
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
+_REMEDY: Final = 'set "ENGINE": "quorate.django"'
 
 
 def _options_in(url: str) -> dict[str, Any]:
@@ -39,6 +42,39 @@ class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
         if self._confirm is not None:  # Django would not wrap an error of `rowcount`
             self._confirm()
         return self
+
+
+class _OldCursor(Cursor):
+    """Acts on what the compiler and the schema editor have noted in the connection."""
+
+    owner: "DatabaseWrapper"
+
+    def execute(self, query: str, params: Any = None) -> Any:
+        """Run one statement."""
+        durations = self.owner._durations
+        if not durations and not self.owner._survivors:
+            return super().execute(query, params)
+        self.owner._durations = set()
+        verb = query.lstrip()[:6].upper()
+        if verb == "CREATE":
+            self._drop_survivor(Tokens(query))
+        if verb in ("INSERT", "UPDATE", "DELETE"):
+            refuse_upgraded(self.connection, durations, remedy=_REMEDY, must_ask=True)
+        super().execute(query, params)
+        if verb == "SELECT":
+            refuse_upgraded(self.connection, durations, remedy=_REMEDY)
+        return self
+
+    def _drop_survivor(self, definition: Tokens) -> None:
+        """Make room if a migration creates an index or trigger again, because it expects that a rebuild has lost it."""
+        place = 2 if definition[1] == "unique" else 1
+        kind = definition[place]
+        if definition.has(place + 1, "if not exists"):
+            place += 3
+        name = definition.name(place + 1)
+        if (kind, name) in self.owner._survivors:
+            self.owner._survivors.remove((kind, name))
+            super().execute(f"DROP {kind} IF EXISTS {quoted(name)}")
 
 
 class DatabaseFeatures(SQLiteFeatures):
@@ -95,6 +131,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         # What the open transaction has enqueued, so that it can read it; and how much of that precedes each savepoint.
         self.uncommitted_tasks: list[tuple[str, Any]] = []
         self._task_counts: dict[str, int] = {}
+        # The tables and columns of the durations that the next statement reads.
+        self._durations: set[tuple[str, str]] = set()
+        # The kinds and names of the indexes and triggers that a rebuild has kept, and Django's own backend would lose.
+        self._survivors: set[tuple[str, str]] = set()
 
     @property
     def location(self) -> Location:
@@ -131,7 +171,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""
-        cursor: Cursor = self.connection.cursor(factory=Cursor)
+        cursor: _OldCursor = self.connection.cursor(factory=_OldCursor)
+        cursor.owner = self
         return cursor
 
     def disable_constraint_checking(self) -> bool:

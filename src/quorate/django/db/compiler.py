@@ -54,6 +54,12 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         """Return the text and the parameters of an expression."""
+        if type(node) is expressions.Col:
+            if isinstance(node.target, models.DurationField) and node.alias:
+                self.connection._durations.add((node.target.model._meta.db_table, node.target.column))
+            return super().compile(node)
+        if trees.is_indexed_operation(node):  # Django would add a cast, which no query has
+            return self.compile(node.source_expressions[0])
         if trees.operation_of(node) or trees.sum_in(node):
             value = self._amount(node).value
             return f"(CAST({value.text} AS NUMERIC))", list(value.params)
@@ -61,6 +67,11 @@ class SQLCompiler(compiler.SQLCompiler):
             both = formulas.fill("({0} AND {1})", near, _fragment(super().compile(node)))
             return both.text, list(both.params)
         return super().compile(node)
+
+    def execute_sql(self, *args: Any, **options: Any) -> Any:
+        """Run the query."""
+        self.connection._durations.clear()  # of queries that were compiled but not run
+        return super().execute_sql(*args, **options)
 
     def get_converters(self, selected: Any) -> Any:
         """Return the functions that convert each column of the result."""
@@ -77,6 +88,9 @@ class SQLCompiler(compiler.SQLCompiler):
     def _amount(self, node: Any) -> Amount:
         if type(node) is models.ExpressionWrapper:
             return self._amount(node.expression)
+        if literal := trees.literal_of(node):
+            # SQLite computes a repeated aggregate once, and finds an index, only if they have no parameters.
+            return Amount(Fragment(literal), Fragment(literal))
         if operation := trees.operation_of(node):
             left, right = self._operands(node)
             if self.query.alias_cols and formulas.are_too_large(left, right):
@@ -123,7 +137,7 @@ class SQLCompiler(compiler.SQLCompiler):
         summands = formulas.Summands(
             amount,
             call,
-            trees.places_of(source),
+            trees.summed_places_of(source),
             is_distinct=aggregate.distinct,
             is_short=trees.is_short_column(source),
         )
@@ -138,7 +152,7 @@ class SQLCompiler(compiler.SQLCompiler):
             return None
         addition_count = trees.additions_in(node)
         bounds = lookup.rhs if isinstance(lookup.rhs, list | tuple) else [lookup.rhs]
-        are_numbers = all(isinstance(one, Decimal) and one.is_finite() for one in bounds)
+        are_numbers = all(isinstance(one, Decimal | float) and Decimal(str(one)).is_finite() for one in bounds)
         if addition_count is None or not bounds or not are_numbers or type(lookup) not in _FROM_BELOW + _FROM_ABOVE:
             return None
         return formulas.near(
@@ -153,6 +167,9 @@ class _StoredValueCompiler(SQLCompiler):
     def _amount(self, node: Any) -> Amount:
         if operation := trees.operation_of(node):
             return formulas.call(operation, *self._operands(node))
+        if type(node) is models.Value:  # as a parameter, so that the statement is prepared only once
+            value = _fragment(self.compile(node))
+            return Amount(value, value)
         return super()._amount(node)
 
 

@@ -35,6 +35,27 @@ def operation_of(node: Any) -> str | None:
     return operation if operation and are_decimals(*node.get_source_expressions()) else None
 
 
+def is_indexed_operation(node: Any) -> bool:
+    """Return whether an expression is the parentheses that an index puts around an operation on decimals."""
+    if type(node) is not models.Func or node.extra != {"template": "(%(expressions)s)"}:
+        return False
+    inner, *others = node.source_expressions
+    while type(inner) is models.ExpressionWrapper:
+        inner = inner.expression
+    return not others and operation_of(inner) is not None
+
+
+def literal_of(node: Any) -> str | None:
+    """Return the SQL of an ordinary constant number, or None for any other expression."""
+    if type(node) is not models.Value:
+        return None
+    if type(node.value) is int and type(node.output_field) is models.IntegerField:
+        return f"({node.value})"
+    if type(node.value) is Decimal and type(node.output_field) is models.DecimalField and node.value.is_finite():
+        return f"CAST('{node.value}' AS NUMERIC)"
+    return None
+
+
 def sum_in(node: Any) -> Any:
     """Return the sum or average of decimals that an expression or its window computes, or None."""
     inner = node.source_expression if type(node) is models.Window else node
@@ -56,6 +77,20 @@ def places_of(node: Any) -> int | None:
         if None not in places:
             return int(sum(places) if getattr(node, "connector", "") == "*" else max(places))
     return None
+
+
+def summed_places_of(node: Any) -> int | None:
+    """Like `places_of`, but also look into the expressions whose results are shown without trailing zeros."""
+    if isinstance(node, models.Case):
+        parts = [*(case.result for case in node.cases), node.default]
+    elif isinstance(node, functions.Abs | functions.Coalesce | functions.Greatest | functions.Least | expressions.Ref):
+        parts = node.get_source_expressions()
+    elif isinstance(node, models.Value) and node.value is None:
+        return 0
+    else:
+        return places_of(node)
+    places: list[Any] = [summed_places_of(one) for one in parts]
+    return None if None in places else int(max(places))
 
 
 def is_short_column(node: Any) -> bool:

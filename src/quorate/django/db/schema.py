@@ -4,16 +4,19 @@ For SQLite, Django leaves out unique constraints with options of PostgreSQL. And
 indexes and triggers that SQL has made, and fails if a view reads the table.
 """
 
+import logging
 import re
 from typing import Any, Final
 
-from django.db import NotSupportedError, models, transaction
+from django.db import NotSupportedError, OperationalError, models, transaction
 from django.db.backends.ddl_references import Columns, Statement
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.backends.utils import strip_quotes
 
 from quorate.django.db import deferred_keys
+from quorate.sqlcore import folded
 
+_log: Final = logging.getLogger(__name__)
 _REMOVED: Final = "quorate_removed_column"
 # The index of a field or of `unique_together`. Its name cannot be computed, because it stays when they are renamed.
 _AUTOMATIC: Final = re.compile(
@@ -85,6 +88,26 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             if getattr(constraint, "opclasses", ()):  # its index has survived as one that the model does not know
                 self.execute(f"DROP INDEX IF EXISTS {self.quote_name(constraint.name)}", None)
 
+    def remove_field(self, model: Any, field: Any) -> None:
+        """Remove a field. SQLite cannot drop a column that an index or trigger uses, so that needs a rebuild."""
+        try:
+            super().remove_field(model, field)
+        except OperationalError as error:
+            users = [
+                f"error in {kind} {name} after drop column"
+                for kind, name, _ in self._made_by_sql(model)
+                if kind == "index" or (kind, folded(name)) in self.connection._survivors
+            ]
+            if not str(error).startswith(tuple(users)):
+                raise
+            self._remake_table(model, delete_field=field)
+
+    def _parts_of(self, model: Any) -> set[tuple[str, str]]:
+        """Return kind and name of the indexes and triggers that are dropped with a table."""
+        with self.connection.cursor() as cursor:
+            query = "SELECT type, name FROM sqlite_schema WHERE tbl_name = %s COLLATE NOCASE"
+            return set(cursor.execute(query, [strip_quotes(model._meta.db_table)]).fetchall())
+
     def _remake_table(
         self, model: Any, create_field: Any = None, delete_field: Any = None, alter_fields: Any = None
     ) -> None:
@@ -98,16 +121,23 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             self._rename(model, renames)
             kept = self._made_by_sql(model)
             self._rename(model, {new: old for old, new in renames.items()})
+            own = self._parts_of(model)
             for kind, name, text in reversed(kept):
-                if _REMOVED in text and kind != "index":
+                if _REMOVED in text and (kind, name) not in own:
                     raise NotSupportedError(
                         f"the {kind} {name!r} uses the column {delete_field.column!r}; drop it first"
                     )
+                if _REMOVED in text and kind == "trigger":
+                    _log.warning("the trigger %r is dropped with the column %r", name, delete_field.column)
                 self.execute(f"DROP {kind} IF EXISTS {self.quote_name(name)}", None)
             super()._remake_table(model, create_field, delete_field, alter_fields)
+            survivors = self.connection._survivors | {
+                (kind, folded(name)) for kind, name, _ in kept if (kind, name) in own
+            }
             for _, _, text in kept:
                 if _REMOVED not in text and not any(_ends_index(old, new, text) for old, new in alter_fields or ()):
                     self.execute(text, None)
+            self.connection._survivors = survivors
 
     def _rename(self, model: Any, renames: dict[str, str]) -> None:
         for pair in renames.items():

@@ -1,18 +1,37 @@
 """The dialect `sqlite+quorate`: that of `sqlite3`, with other URLs and with complete transactions."""
 
 from collections.abc import Callable
-from typing import Any
+from decimal import Decimal
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import URL, exc
+from sqlalchemy import URL, Numeric, exc
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
+from quorate.sql._old_durations import refuse_upgraded
 from quorate.sql.alchemy.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_compilers import OldCompiler, OldSchemaCompiler
 from quorate.sql.alchemy.old_rebuilds import Rebuilds
 from quorate.sql.alchemy.transactions import LEVELS, prepare_for
+
+_REMEDY: Final = "use a URL that begins with quorate://"
+
+
+class _OldContext(SQLiteExecutionContext):
+    def get_result_processor(self, type_: Any, colname: str, coltype: Any) -> Any:
+        usual = super().get_result_processor(type_, colname, coltype)
+        if usual is None or not isinstance(type_, Numeric):
+            return usual
+
+        def convert(value: Any) -> Any:
+            try:
+                return usual(value)
+            except TypeError:  # an upgraded table stores decimals of more than 15 digits as text
+                return Decimal(value)
+
+        return convert
 
 
 class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
@@ -21,6 +40,7 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
     supports_statement_cache = True
     statement_compiler: type[SQLiteCompiler] = OldCompiler
     ddl_compiler = OldSchemaCompiler
+    execution_ctx_cls = _OldContext
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -43,7 +63,12 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
         prepare_for(database, statement, self._levels.get(database, LEVELS[0]))
         if (rebuilds := self._rebuilds.get(database)) is None:
             rebuilds = self._rebuilds[database] = Rebuilds()
+        durations = getattr(getattr(context, "compiled", None), "durations", ())
+        if durations and context.is_crud:
+            refuse_upgraded(database, durations, remedy=_REMEDY, must_ask=True)
         rebuilds.execute(database, statement, context, send)
+        if durations and not context.is_crud:
+            refuse_upgraded(database, durations, remedy=_REMEDY)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the levels. READ UNCOMMITTED is accepted as in SQLite, where it is serializable too."""
@@ -59,7 +84,7 @@ class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
         return self._levels.get(self._database_of(dbapi_connection), LEVELS[0])
 
 
-class _ExecutionContext(SQLiteExecutionContext):
+class _ExecutionContext(_OldContext):
     def create_server_side_cursor(self) -> Any:
         return self._dbapi_connection.cursor(server_side=True)
 

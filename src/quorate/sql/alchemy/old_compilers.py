@@ -8,6 +8,7 @@ from sqlalchemy import (
     BindParameter,
     Case,
     Cast,
+    Column,
     ColumnClause,
     ColumnElement,
     Float,
@@ -15,6 +16,7 @@ from sqlalchemy import (
     FunctionFilter,
     Grouping,
     Integer,
+    Interval,
     Label,
     Numeric,
     Over,
@@ -48,6 +50,8 @@ def _type_of(node: Any) -> Any:
     """Return the type of an expression. SQLAlchemy knows none for some functions."""
     if node.type._isnull and getattr(node, "name", "") in ("avg", "round", "abs") and getattr(node, "_has_args", False):
         return _type_of(node.clauses.clauses[0])
+    if node.type._isnull and _operation_of(_bare(node)):
+        return Numeric()
     return getattr(node.type, "impl_instance", node.type)
 
 
@@ -135,6 +139,14 @@ class OldCompiler(SQLiteCompiler):
 
     is_in_table = False
     column_places = 0  # of the generated column that is being defined
+    durations: frozenset[tuple[str, str]] = frozenset()  # the tables and columns of those that the statement reads
+
+    def visit_column(self, column: Any, *others: Any, **options: Any) -> str:
+        """Return the name of a column."""
+        if isinstance(column.type, Interval):
+            stored = [one for one in column.base_columns if isinstance(one, Column) and one.table is not None]
+            self.durations |= {(one.table.name, one.name) for one in stored}
+        return super().visit_column(column, *others, **options)
 
     def for_update_clause(self, select: Any, **options: Any) -> str:
         """Return a comment, which makes the transaction the writer before the query runs."""
