@@ -44,6 +44,7 @@ SCRIPTS = [
     "INSERT INTO pin VALUES (1, 3); DELETE FROM node WHERE id = 1; INSERT INTO node VALUES (3)",
     "INSERT INTO pin VALUES (1, 3); SET CONSTRAINTS ALL IMMEDIATE; DELETE FROM node WHERE id = 1",
     "INSERT INTO pin VALUES (1, NULL, 11); SET CONSTRAINTS ALL DEFERRED; UPDATE member SET id = -id; DELETE FROM pin",
+    "INSERT INTO pin VALUES (1, 13); UPDATE node SET id = id + 10",
     "TRUNCATE team CASCADE",
     "TRUNCATE node, pin",
     # Subqueries that choose the rows and their values
@@ -175,7 +176,7 @@ def random_tables(draw, kind):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["TABLE", "TEMP TABLE"])
-@pytest.mark.parametrize("seed", search(range(100), quick_count=6))
+@pytest.mark.parametrize("seed", search(range(100), quick_count=3))
 def test_actions_on_cycles_have_the_outcome_of_postgresql(peer, seed, kind):
     draw = random.Random(seed)
     with new_connection() as sql:
@@ -197,6 +198,16 @@ def test_a_cascade_follows_a_ring_of_any_length(length):
         sql.execute("INSERT INTO ring SELECT g, g % ? + 1 FROM generate_series(1, ?) g", [length, length])
         assert sql.execute("DELETE FROM ring WHERE id = 1").rowcount == 1
         assert sql.execute("SELECT count(*) FROM ring").fetchone() == (0,)
+
+
+@pytest.mark.parametrize(("kind", "begin"), [("TEMP", ["BEGIN"]), ("TEMP", []), ("", [])])
+def test_a_cascade_beside_temporary_tables_commits_no_orphan(kind, begin):
+    with new_connection() as sql:
+        sql.execute(f"""CREATE TEMP TABLE scratch (id int);
+            CREATE {kind} TABLE a (id int PRIMARY KEY, up int REFERENCES a ON DELETE CASCADE);
+            CREATE {kind} TABLE b (id int REFERENCES a DEFERRABLE INITIALLY DEFERRED);
+            INSERT INTO a VALUES (1, NULL), (2, 1); INSERT INTO b VALUES (2)""")
+        assert outcome(sql, [*begin, "DELETE FROM a WHERE id = 1"], "a")[-2:] == ["23503", [(1, None), (2, 1)]]
 
 
 def test_each_item_of_executemany_is_a_statement_of_its_own(sql):

@@ -9,6 +9,7 @@ The design rests on these choices:
   their text.
 - A statement is compiled for the schema that the client saw last, and again if that has changed. So types cost no
   request.
+- A write is one statement of SQLite, unless it could see its own effects (`effects.py`). Then it runs in steps.
 - A sequence is a row that a second connection updates, so that copies of the database have it.
 - Advisory locks are locks of the store. At the coordinator, their holder would keep everyone from the database lock,
   itself included.

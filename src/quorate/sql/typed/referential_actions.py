@@ -100,6 +100,8 @@ class ActionQueue:
     """What the foreign keys still require of one statement."""
 
     def __init__(self, engine: apsw.Connection, links: SchemaLinks) -> None:
+        # The children of the keys that changes of temporary tables have concerned.
+        self.temporary_tables: set[str] = set()
         self._engine = engine
         self._links = links
         # The old values of a parent, and its new ones unless it was deleted.
@@ -112,6 +114,8 @@ class ActionQueue:
         references, referrers, _ = self._links.of_table(update.table_name)
         if not (references or referrers):
             return
+        if update.database_name != "main":
+            self.temporary_tables.update(link.key.child for link in references + referrers)
         old_row = update.old
         new_row = update.new
         for link in referrers:

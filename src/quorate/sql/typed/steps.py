@@ -8,7 +8,6 @@ To the driver, all steps are one statement. They have one snapshot, and run agai
 """
 
 import copy
-import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
@@ -24,7 +23,7 @@ from quorate.sql.typed.referential_actions import ActionQueue
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import TERMS_PREFIX, ForeignKey, RowChange, Schema, folded, replay
+from quorate.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 
 _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 
@@ -34,8 +33,6 @@ class SteppedWrite:
 
     def __init__(self, driver: Driver, plan: StepPlan, values: Sequence[Any]) -> None:
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
-        # A transaction keeps the writes that it may have to repeat, but has to end when its connection is dropped.
-        self._driver: Driver = weakref.proxy(driver)
         self._space = driver.space
         self._engine = driver.space.engine
         self._notes = driver.companion.row_notes
@@ -96,15 +93,11 @@ class SteppedWrite:
                 queue.run()
         finally:
             self._engine.config(_FOREIGN_KEYS, 1)
+        # A transaction finds the orphans of deferred keys by itself, but does not see temporary tables.
         for key in queue.broken_keys():
-            if self._driver.tx is None or not self._is_deferred(key):
+            can_wait = self._space.deferrals.is_open and key.child not in queue.temporary_tables
+            if not can_wait or self._space.is_immediate(key):
                 raise links.violation(key)
-            self._driver.tx.needs_full_check = True
-
-    def _is_deferred(self, key: ForeignKey) -> bool:
-        deferrals = self._space.deferrals
-        is_set_by_pragma = self._space.defers_all and not deferrals.modes
-        return is_set_by_pragma or not deferrals.is_immediate(key)
 
     # -- RETURNING --------
 
@@ -138,7 +131,7 @@ class SteppedWrite:
         try:
             recorder.changes = None
             with self._space.without_effects():
-                replay(self._engine, Schema(self._engine), reversed(inverse))
+                replay(self._engine, self._space.schema, reversed(inverse))
             recorder.changes = recorded
             yield
         finally:
