@@ -38,6 +38,6 @@ def test_no_client_sees_half_of_a_script(seed):
 
 
 def test_a_script_without_its_transaction_is_found(monkeypatch):
-    monkeypatch.setattr(ScriptRun, "run", ScriptRun._run_each)
+    monkeypatch.setattr(ScriptRun, "_run_block", lambda script, block, _: script._run_each(block))
     with pytest.raises(AssertionError, match="half of a script"):
         play(transfers_keep_their_sum, node_count=3)

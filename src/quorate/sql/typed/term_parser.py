@@ -232,8 +232,6 @@ class TermParser(Reader, ABC):
             return Constant(self.string())
         if word.startswith(("?", ":", "$")) and word[1:].replace("_", "a").isalnum():
             return self._parameter()
-        if "_" in word:  # Python would take it for a separator of digits
-            raise self.error()
         try:
             value = bytes.fromhex(word[2:-1]) if word.startswith("x'") else Decimal(word)
         except (ValueError, InvalidOperation):
