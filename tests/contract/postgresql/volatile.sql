@@ -1,0 +1,98 @@
+-- One statement in each line. Each must have PostgreSQL's rows, and leave the sequence where PostgreSQL leaves it.
+SELECT 1 FROM nextval('s')
+SELECT x, x FROM a, nextval('s') AS x
+SELECT count(*) FROM b, setval('s', b.id)
+SELECT count(*) FROM a, generate_series(1, nextval('s'))
+SELECT count(*) FROM (SELECT nextval('s') FROM a) AS q
+SELECT id FROM (SELECT id, x FROM (SELECT id, nextval('s') AS x FROM a) AS p) AS q LIMIT 2
+SELECT x, x FROM (SELECT nextval('s') AS x FROM a) AS q WHERE x > 2
+SELECT * FROM (SELECT *, nextval('s') AS x FROM a) AS q WHERE g = 2 AND x > 1
+SELECT * FROM (SELECT id, nextval('s') FROM a LIMIT 4) AS q WHERE id = 2
+SELECT * FROM (SELECT g, count(*), nextval('s') FROM a GROUP BY g) AS q WHERE count = 1
+SELECT * FROM (SELECT id, nextval('s') FROM a UNION ALL SELECT id, nextval('s') FROM b) AS q WHERE id = 2
+SELECT * FROM (SELECT * FROM numbered) AS q WHERE id BETWEEN 2 AND 3
+SELECT count(*) FROM numbered
+SELECT * FROM over_numbered WHERE id = 4
+SELECT x, x FROM (VALUES (nextval('s'))) AS v (x)
+SELECT count(*) FROM (VALUES (nextval('s')), (nextval('s'))) AS v
+VALUES (nextval('s')), (nextval('s')) ORDER BY 1 DESC
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT count(*) FROM c WHERE id = 2
+WITH c AS (SELECT nextval('s') FROM a) SELECT * FROM c LIMIT 2
+WITH c AS NOT MATERIALIZED (SELECT nextval('s') AS x FROM b) SELECT * FROM c, c AS d
+WITH c AS (SELECT nextval('s') AS x) SELECT (SELECT x + id FROM c) FROM a
+WITH c AS (SELECT nextval('s')) SELECT 1
+WITH c AS (SELECT id, nextval('s') FROM b UNION ALL SELECT 1, nextval('s')) SELECT count(*) FROM c, a
+WITH RECURSIVE c (i, x) AS (SELECT 1, nextval('s') UNION ALL SELECT i + 1, nextval('s') FROM c) SELECT i FROM c LIMIT 3
+SELECT nextval('s'), currval('s'), name FROM a ORDER BY name
+SELECT nextval('s'), * FROM a ORDER BY n DESC LIMIT 2
+SELECT nextval('s'), id FROM a ORDER BY name LIMIT 2 OFFSET 1
+SELECT nextval('s'), id FROM a OFFSET 3
+SELECT nextval('s') FROM a ORDER BY name LIMIT 0
+SELECT nextval('s') FROM a LIMIT 0 OFFSET 2
+SELECT nextval('s'), id FROM a ORDER BY name LIMIT nextval('s') + 1
+SELECT nextval('s'), id FROM a ORDER BY 1 DESC LIMIT 2
+SELECT * FROM (SELECT nextval('s'), id FROM a ORDER BY nextval('s') DESC) AS q
+SELECT nextval('s'), nextval('s') + 100, id FROM a ORDER BY 1 DESC
+SELECT nextval('s'), nextval('s'), id FROM a ORDER BY 1 DESC
+SELECT id FROM a ORDER BY -nextval('s') LIMIT 1
+SELECT id FROM a ORDER BY id, nextval('s')
+SELECT count(*) FROM (SELECT id FROM a ORDER BY nextval('s')) AS q
+SELECT nextval('s'), name FROM (SELECT name FROM a ORDER BY name) AS q
+WITH q AS (SELECT name FROM a ORDER BY name LIMIT 3) SELECT nextval('s'), name FROM q
+SELECT (SELECT nextval('s') + 0 * a.id), name FROM a ORDER BY name
+SELECT (SELECT nextval('s')), name FROM a ORDER BY name
+SELECT nextval('s'), generate_series(1, g) FROM a ORDER BY name LIMIT 4
+SELECT DISTINCT nextval('s') / 2 FROM a ORDER BY 1
+SELECT DISTINCT nextval('s') * 0 FROM a LIMIT 1
+SELECT DISTINCT ON (g) g, nextval('s') FROM a ORDER BY g, name
+SELECT DISTINCT ON (nextval('s') / 2) id FROM a ORDER BY nextval('s') / 2, id
+SELECT nextval('s') % 2, count(*) FROM a GROUP BY 1
+SELECT nextval('s') % 2, count(*) FROM a GROUP BY nextval('s') % 2 ORDER BY 1
+SELECT g, nextval('s') FROM a GROUP BY g HAVING count(*) > 1 ORDER BY sum(n) DESC
+SELECT count(*) FROM (SELECT g FROM a GROUP BY g HAVING nextval('s') > 1 AND count(*) > 1) AS q
+SELECT sum(nextval('s')), sum(nextval('s')), array_agg(DISTINCT nextval('s')) IS NULL FROM b WHERE id = 1
+SELECT array_agg(nextval('s') ORDER BY name) FROM a
+SELECT sum(nextval('s')) FILTER (WHERE g = 1), sum(nextval('s')) FILTER (WHERE g = 1) FROM a
+SELECT setval('s', max(id)) FROM a
+SELECT nextval('s'), rank() OVER (ORDER BY n) FROM a ORDER BY name
+SELECT nextval('s'), rank() OVER (ORDER BY name) FROM a
+SELECT id, rank() OVER (ORDER BY -nextval('s')) FROM a
+SELECT nextval('s') FROM b UNION SELECT nextval('s') FROM b ORDER BY 1 LIMIT 1
+SELECT nextval('s') FROM b UNION ALL SELECT nextval('s') FROM b LIMIT 1 OFFSET 3
+SELECT 0 WHERE false INTERSECT SELECT nextval('s') FROM b
+SELECT EXISTS (SELECT nextval('s') FROM a ORDER BY 1)
+SELECT EXISTS (SELECT nextval('s') FROM a OFFSET 1)
+SELECT EXISTS (SELECT sum(nextval('s')) FROM a)
+SELECT id FROM a WHERE EXISTS (SELECT 1 FROM b WHERE nextval('s') > 1)
+SELECT id FROM a WHERE id IN (SELECT nextval('s') FROM b)
+SELECT id FROM a WHERE id = (SELECT nextval('s'))
+SELECT id FROM a WHERE id = nextval('s')
+SELECT id FROM a WHERE nextval('s') > 1 AND g = 2
+SELECT id FROM a WHERE g = 2 OR nextval('s') > 1
+SELECT count(*) FROM a, b WHERE nextval('s') % 2 = 0
+SELECT count(*) FROM a JOIN b ON a.g = b.g WHERE nextval('s') % 2 = 0
+SELECT count(*) FROM a JOIN b ON a.g = b.g AND nextval('s') % 2 = 0
+SELECT g = 1 AND nextval('s') > 1, g = 1 OR nextval('s') > 3, nextval('s') > 0 AND false FROM a
+SELECT nextval('s') BETWEEN 2 AND 5, nextval('s') IN (2, 5), nullif(nextval('s'), 3) FROM a
+SELECT CASE nextval('s') WHEN 2 THEN nextval('s') WHEN 4 THEN 0 END, coalesce(g, nextval('s')) FROM a
+SELECT greatest(NULL, nextval('s')), least(nextval('s'), nextval('s'), g) FROM a
+SELECT (SELECT a.id + greatest(NULL, nextval('s'))) FROM a
+SELECT greatest(count(*), nextval('s'), NULL) FROM a GROUP BY g ORDER BY g
+SELECT nextval('s') > ALL (SELECT g FROM b), 4 = ANY (ARRAY[nextval('s')] || 0::bigint) FROM a
+SELECT nextval('s') = ANY (NULLIF(ARRAY[g], ARRAY[1])) FROM a
+SELECT 1 IN (nextval('s'), nextval('s')) FROM a
+SELECT id > ALL (SELECT nextval('s')) FROM a
+SELECT ARRAY(SELECT nextval('s') * 10 + id FROM a ORDER BY name)
+SELECT nextval('s')::numeric(5, 1)::text, nextval('s') IS NULL, (nextval('s'), 1) < (4, 2) FROM b
+SELECT nextval('s'), id FROM a ORDER BY name LIMIT 2 FOR UPDATE
+SELECT nextval('s'), id FROM a LIMIT 2 OFFSET 1 FOR UPDATE OF a SKIP LOCKED
+SELECT id FROM (SELECT id, nextval('s') FROM a) AS q FOR UPDATE
+INSERT INTO b SELECT 10 + nextval('s'), id FROM a ORDER BY name LIMIT 3 RETURNING *
+INSERT INTO b VALUES (1, nextval('s')), (20, nextval('s')) ON CONFLICT DO NOTHING RETURNING *
+INSERT INTO b VALUES (1, nextval('s')) ON CONFLICT (id) DO UPDATE SET w = excluded.g + greatest(nextval('s'), NULL) RETURNING *
+UPDATE a SET n = greatest(NULL, nextval('s')) WHERE g = 2 RETURNING id, n
+UPDATE a SET n = x FROM (SELECT id, nextval('s') AS x FROM a ORDER BY name) AS q WHERE q.id = a.id RETURNING a.id, n
+DELETE FROM a WHERE nextval('s') > 1 AND g = 2 RETURNING id
+SELECT count(DISTINCT x), count(*) FROM (SELECT floor(random() * 4) AS x FROM generate_series(1, 500) GROUP BY 1) AS q
+SELECT count(DISTINCT random() < ALL (SELECT 0.5)) FROM generate_series(1, 100)
+SELECT count(DISTINCT x), bool_and(x = x) FROM (SELECT gen_random_uuid() AS x FROM a) AS q, b
