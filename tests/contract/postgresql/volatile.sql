@@ -41,7 +41,7 @@ SELECT nextval('s'), name FROM (SELECT name FROM a ORDER BY name) AS q
 WITH q AS (SELECT name FROM a ORDER BY name LIMIT 3) SELECT nextval('s'), name FROM q
 SELECT (SELECT nextval('s') + 0 * a.id), name FROM a ORDER BY name
 SELECT (SELECT nextval('s')), name FROM a ORDER BY name
-SELECT nextval('s'), generate_series(1, g) FROM a ORDER BY name LIMIT 4
+SELECT nextval('s') + generate_series(1, g) FROM a ORDER BY name LIMIT 4
 SELECT DISTINCT nextval('s') / 2 FROM a ORDER BY 1
 SELECT DISTINCT nextval('s') * 0 FROM a LIMIT 1
 SELECT DISTINCT ON (g) g, nextval('s') FROM a ORDER BY g, name
@@ -59,7 +59,7 @@ SELECT nextval('s'), rank() OVER (ORDER BY name) FROM a
 SELECT id, rank() OVER (ORDER BY -nextval('s')) FROM a
 SELECT nextval('s') FROM b UNION SELECT nextval('s') FROM b ORDER BY 1 LIMIT 1
 SELECT nextval('s') FROM b UNION ALL SELECT nextval('s') FROM b LIMIT 1 OFFSET 3
-SELECT 0 WHERE false INTERSECT SELECT nextval('s') FROM b
+SELECT 1 INTERSECT SELECT nextval('s') FROM b
 SELECT EXISTS (SELECT nextval('s') FROM a ORDER BY 1)
 SELECT EXISTS (SELECT nextval('s') FROM a OFFSET 1)
 SELECT EXISTS (SELECT sum(nextval('s')) FROM a)
@@ -78,7 +78,7 @@ SELECT CASE nextval('s') WHEN 2 THEN nextval('s') WHEN 4 THEN 0 END, coalesce(g,
 SELECT greatest(NULL, nextval('s')), least(nextval('s'), nextval('s'), g) FROM a
 SELECT (SELECT a.id + greatest(NULL, nextval('s'))) FROM a
 SELECT greatest(count(*), nextval('s'), NULL) FROM a GROUP BY g ORDER BY g
-SELECT nextval('s') > ALL (SELECT g FROM b), 4 = ANY (ARRAY[nextval('s')] || 0::bigint) FROM a
+SELECT nextval('s') > ALL (ARRAY(SELECT g FROM b)), 4 = ANY (ARRAY[nextval('s')] || 0::bigint) FROM a
 SELECT nextval('s') = ANY (NULLIF(ARRAY[g], ARRAY[1])) FROM a
 SELECT 1 IN (nextval('s'), nextval('s')) FROM a
 SELECT id > ALL (SELECT nextval('s')) FROM a
@@ -96,3 +96,33 @@ DELETE FROM a WHERE nextval('s') > 1 AND g = 2 RETURNING id
 SELECT count(DISTINCT x), count(*) FROM (SELECT floor(random() * 4) AS x FROM generate_series(1, 500) GROUP BY 1) AS q
 SELECT count(DISTINCT random() < ALL (SELECT 0.5)) FROM generate_series(1, 100)
 SELECT count(DISTINCT x), bool_and(x = x) FROM (SELECT gen_random_uuid() AS x FROM a) AS q, b
+SELECT nextval('s') > ALL (SELECT 2) FROM a
+WITH c AS (SELECT nextval('s') FROM a) SELECT * FROM (SELECT * FROM c) AS q LIMIT 2
+SELECT nextval('s'), name FROM (SELECT name FROM a ORDER BY name) AS q WHERE name > 'b' LIMIT 2
+SELECT nextval('s'), name FROM (SELECT * FROM (SELECT name FROM a ORDER BY name) AS p) AS q
+SELECT array_agg(nextval('s') * 10 + id) FROM (SELECT id FROM a ORDER BY name) AS q
+SELECT id FROM (SELECT id FROM a ORDER BY name LIMIT 4) AS q WHERE nextval('s') > 1 LIMIT 1
+SELECT id FROM (SELECT id FROM a WHERE g = 2) AS q WHERE nextval('s') > 1
+SELECT id FROM (SELECT id, g FROM a WHERE nextval('s') > 1) AS q WHERE g = 2
+SELECT * FROM b JOIN numbered AS v ON v.id = 3 WHERE b.id = 1
+SELECT nextval('s'), b.id FROM (SELECT id FROM a ORDER BY name LIMIT 3) AS b OFFSET 1
+SELECT count(*) FROM a WHERE id = (SELECT nextval('s')) OR g = 1
+SELECT count(*) FROM a WHERE (id, g) IN (SELECT nextval('s'), 2 FROM b)
+SELECT count(*) FROM a WHERE id IN ((SELECT nextval('s')), 4)
+SELECT count(*) FROM (SELECT DISTINCT g FROM a) AS q WHERE g = (SELECT nextval('s'))
+SELECT count(*) FROM (SELECT id FROM a UNION ALL SELECT id FROM b) AS q WHERE id = (SELECT nextval('s'))
+SELECT (SELECT nextval('s')), id FROM (SELECT id FROM a UNION ALL SELECT id FROM b) AS q
+SELECT x, id FROM (SELECT id FROM a UNION ALL SELECT id FROM b) AS q, (SELECT nextval('s') AS x) AS p
+SELECT x, id FROM (SELECT id FROM a UNION ALL SELECT id FROM b) AS q, nextval('s') AS x
+SELECT g = 1 AND (SELECT nextval('s')) = 1 FROM a
+SELECT min(id) FROM a WHERE nextval('s') > 0
+SELECT DISTINCT g FROM a WHERE nextval('s') > 0
+SELECT count(*) FROM a LEFT JOIN nextval('s') ON true
+SELECT count(nextval('s')), max(nextval('s')) FROM a
+SELECT 1 FROM a HAVING nextval('s') > 0
+SELECT 1 ORDER BY nextval('s')
+SELECT (SELECT x FROM (SELECT nextval('s') AS x) AS q WHERE a.id > 0) FROM a
+SELECT id, (SELECT nextval('s') * 10 + b.id FROM b WHERE b.g = a.g ORDER BY w DESC LIMIT 1) FROM a
+UPDATE b SET w = x FROM numbered AS v WHERE v.id = 3 AND b.id = 1 RETURNING w
+UPDATE b SET w = nextval('s') FROM a WHERE a.id = b.id RETURNING b.id, w
+DELETE FROM a USING (SELECT nextval('s') AS x) AS q WHERE id = x RETURNING id

@@ -261,6 +261,8 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
     over, order = "", order_clause(call.order, scope)
     if call.condition is not None:
         condition = coerced(scope.value(call.condition), BOOL, what="FILTER").sql
+        if call.window is None and scope.unit.facts.has(call, Role.VOLATILE):  # SQLite merges equal aggregates
+            condition = f"({condition} AND {next(scope.unit.numbers)} >= 0)"
         over = f" FILTER (WHERE {condition})"
         if call.window is not None and not scope.unit.facts.has(call.condition, Role.VOLATILE):
             # In a window, SQLite computes the arguments also for the rows that are left out, which may fail.

@@ -4,14 +4,14 @@ Connections share a parsed tree, and its names mean other things in another sche
 tree, by the identity of each node. They are known only after the node was compiled.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import is_dataclass
+from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Final, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.operands import Value
+from quorate.sql.typed.tree_search import children_of, walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import library, same
 
@@ -58,29 +58,6 @@ class Mark(NamedTuple):
 
 
 _UNMARKED: Final = Mark(Role.NONE)
-
-
-def parts_of(tree: Any) -> list[Any]:
-    """Return the fields of a node, or the items of a collection of nodes."""
-    if isinstance(tree, list | tuple):
-        return list(tree)
-    if isinstance(tree, dict):
-        return list(tree.items())
-    if is_dataclass(tree):
-        return [getattr(tree, name) for name in tree.__dataclass_fields__]
-    return []
-
-
-def walk(tree: object, is_leaf: Callable[[Any], bool] = lambda _: False) -> Iterator[Any]:
-    """Yield the nodes of a tree or of a list of trees, in the order of the text. A leaf is not entered."""
-    waiting = [tree]
-    while waiting:
-        node = waiting.pop()
-        if is_dataclass(node):
-            yield node
-            if is_leaf(node):
-                continue
-        waiting += reversed(parts_of(node))
 
 
 class Facts:
@@ -170,8 +147,8 @@ class Facts:
             return False
         if isinstance(first, nodes.Reference):
             return self._identity(first) == self._identity(second)
-        parts = parts_of(first)
-        others = parts_of(second)
+        parts = children_of(first)
+        others = children_of(second)
         if not parts:
             return bool(first == second)
         return len(parts) == len(others) and all(map(self.is_same, parts, others))

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Facts, Role, walk
+from quorate.sql.typed.facts import Facts, Role
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlvalues import sql_error
 
 

@@ -135,13 +135,15 @@ class Parser(TermParser):
         return origin
 
     def _joins(self, left: FromItem | Join) -> FromItem | Join:
+        may_nest = True
         while self.word in _JOINS:
             is_natural, kind = bool(self.take("natural")), self.take("left", "right", "full") or "inner"
             needs_condition = self.take("outer", "inner", "cross") != "cross" and not is_natural
             self.expect("join")
             right = self._from_item()
-            if needs_condition and self.word in _JOINS:
+            if may_nest and needs_condition and self.word in _JOINS:
                 right = self._nested_joins(right)
+                may_nest = self.word not in _JOINS  # a chain without conditions would take exponential time
             left = Join(left, right, kind, self._condition("on"), is_natural=is_natural)
             if self.take("using"):
                 left.using = self.enclosed(self.name)

@@ -8,8 +8,9 @@ from copy import deepcopy
 from dataclasses import replace
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role, walk
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.tree_search import walk
 
 
 def push_conditions(where: nodes.Term | None, scope: Scope) -> bool:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role, walk
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.operands import Value, unified
 from quorate.sql.typed.scopes import Output, Rows, Scope
 from quorate.sql.typed.selects import compile_outputs, compile_select
@@ -11,6 +11,7 @@ from quorate.sql.typed.sorting import compile_key, sorted_rows
 from quorate.sql.typed.sources import with_names
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
 
@@ -77,7 +78,7 @@ def compile_common(
         if not rows.volatility:
             texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
         elif is_recursive:  # it may be endless
-            texts.append(f"{alias} AS  ({rows.text()})")
+            texts.append(f"{alias} AS ({rows.text()})")
         elif query is not None and _is_read_once(table, query):  # so only the rows that are read are computed
             texts.append(f"{alias} AS ({rows.subquery()})")
         else:
@@ -91,8 +92,13 @@ def _uses_of(table: nodes.CommonTable, query: nodes.Query) -> list[nodes.FromIte
 
 
 def _is_read_once(table: nodes.CommonTable, query: nodes.Query) -> bool:
+    """Return whether the only use of a table is as the only source of a query, perhaps through subqueries."""
     uses = _uses_of(table, query)
-    return len(uses) == 1 and isinstance(query.body, nodes.Select) and query.body.origin is uses[0]
+    while isinstance(query.body, nodes.Select) and isinstance(item := query.body.origin, nodes.FromItem):
+        if not isinstance(item.origin, nodes.Query):
+            return len(uses) == 1 and item is uses[0]
+        query = item.origin
+    return False
 
 
 def compile_items(items: nodes.Items, scope: Scope) -> list[Value]:
@@ -113,6 +119,8 @@ def _by_column(rows: list[list[Value]], what: str) -> list[list[Value]]:
 def _values(values: nodes.ValueRows, scope: Scope) -> Rows:
     rows = _by_column([list(map(scope.value, row)) for row in values.rows], "VALUES")
     columns = [one.renamed(f"column{at}")._replace(name=f"column{at}") for at, one in enumerate(rows[0], 1)]
+    if scope.unit.facts.column_levels(values.rows[0], scope.level):  # SQLite would keep the name of a bare column
+        rows[0] = [one.renamed(f"+{one.sql}") for one in rows[0]]
     texts = ", ".join(f"({', '.join(one.sql for one in row)})" for row in rows)
     return Rows(columns, after=f" FROM (VALUES {texts})", has_one_row=len(rows) == 1)
 

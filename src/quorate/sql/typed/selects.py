@@ -80,6 +80,8 @@ class _Clauses:
     def _having(self, keyword: str) -> str:
         if self.select.having is None:
             return ""
+        if self.facts.has(self.select.having, Role.EFFECT):
+            return f" {keyword} {compile_filter(self.select.having, self.scope)}"
         return f" {keyword} {self.scope.value(nodes.Operation('and', [self.select.having])).sql}"
 
     def _own(self, tree: object, roles: Role) -> list[nodes.FunctionCall]:
@@ -165,14 +167,19 @@ class _Clauses:
                 stages.compute(self._own(self.results, Role.SET), self.results)
             stages.compute(self._volatile(keys), self.results)
             outputs = _terms(self.outputs)
-            early = [one for one in outputs if not (self._volatile([one]) or self._own(one, Role.SET))]
-            if len(early) < len(outputs) and (self.order or self.query.locking):
+            early = [one for one in outputs if not self._follows_sort(one)]
+            if self.query.locking or (self.order and len(early) < len(outputs)):
                 stages.end(self._sorted_again(stages.begin(early, outputs)), self._needed_rows())
                 return stages.rows(self._columns_again())._replace(is_locked=True)
             rows = self._distinct(stages.rows(self._columns_again()))
             if self.select.is_distinct and has_effects and not self.order:  # so that LIMIT does not stop it early
                 return rows._replace(after=rows.after + " ORDER BY 1", is_part=False)
             return self._sorted_again(rows)
+
+    def _follows_sort(self, term: nodes.Term) -> bool:
+        """Return whether a column is computed after the sort. PostgreSQL delays a subquery only if there is a LIMIT."""
+        level = None if self.query.limit else self.scope.level
+        return self.facts.has(term, Role.VOLATILE, level) or bool(self._own(term, Role.SET))
 
     def _add_groups(self, stages: Stages, everything: object) -> None:
         if self._own(_terms(self.group), Role.SET):

@@ -8,9 +8,10 @@ computes some nodes of the tree, and the later stages see those as plain columns
 from collections.abc import Sequence
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role, walk
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlvalues import INT4
 
 

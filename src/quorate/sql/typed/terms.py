@@ -330,7 +330,7 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
         rows = scope.rows(term.right.query)
-        rows = rows.plain() if is_membership else _kept(rows, scope)
+        rows = rows.plain() if is_membership else _kept(rows, term, scope)
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()
         if array.type == UNKNOWN:
@@ -343,20 +343,22 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
     else:
         scope.move_into_subquery(term.left)
-        test = _test_of_each(term.operator, left, rows.columns)
+        items = [_test_of_each(term.operator, left, rows.columns)]
+        if scope.unit.facts.has(term.left, Role.VOLATILE):
+            items += scope.row_columns()
         decisive = 0 if term.is_all else 1
         weight = f"max(coalesce(2 * (_0 = {decisive}), 1))"
         outcome = f"CASE {weight} WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
-        sql = f"(SELECT {outcome} FROM ({rows.text([test])}))"
+        sql = f"(SELECT {outcome} FROM ({rows.text(items)}))"
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
 
 
-def _kept(rows: Rows, scope: Scope) -> Rows:
+def _kept(rows: Rows, term: nodes.Quantified, scope: Scope) -> Rows:
     """Return a plain query that has the same rows for each value that is compared with them."""
+    if scope.unit.facts.has(term, Role.EFFECT) and not rows.has_one_row:  # PostgreSQL stops at the row that decides
+        raise unsupported("a function with effects in ANY or ALL of a subquery", "compare with ARRAY(subquery)")
     if not rows.volatility:
         return rows.wrapped()
-    if Role.EFFECT in rows.volatility and not rows.has_one_row:  # PostgreSQL stops at the row that decides
-        raise unsupported("a function with effects in the subquery of ANY or ALL", "compare with ARRAY(subquery)")
     alias = scope.unit.new_alias()
     return rows.wrapped()._replace(
         before=f"WITH {alias} AS MATERIALIZED ({rows.text()}) SELECT ", after=f" FROM {alias}"

@@ -5,12 +5,13 @@ import sqlite3
 from collections.abc import Callable
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role, volatility_of, walk
+from quorate.sql.typed.facts import Role, volatility_of
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
 
 
@@ -40,9 +41,8 @@ def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:
     match term:
         case nodes.FunctionCall(name, arguments) if folded(name) in ("greatest", "least"):
             operands = arguments
-        case nodes.Quantified(_, left, nodes.Subquery(_, "value")):
-            if not term.is_membership:
-                operands = nodes.fields_of(left)
+        case nodes.Quantified(right=nodes.Subquery(use="value")):
+            return []
         case nodes.Quantified(_, left, array):
             operands = [*nodes.fields_of(left), array]
         case nodes.Operation("in", [_, *items]):
