@@ -17,7 +17,8 @@ CREATE TABLE a (id int PRIMARY KEY, g int, n numeric(6, 2), name text);
 CREATE TABLE b (id int PRIMARY KEY, g int, w int);
 CREATE VIEW numbered AS SELECT id, nextval('s') AS x FROM a;
 CREATE VIEW over_numbered AS SELECT id FROM numbered;
-INSERT INTO a VALUES (1, 1, 10, 'elm'), (2, 2, 9.5, 'Birch'), (3, 1, -1, 'ash'), (4, 2, 100, 'Fir'), (5, NULL, NULL, 'cedar');
+INSERT INTO a VALUES (1, 1, 10, 'elm'), (2, 2, 9.5, 'Birch'), (3, 1, -1, 'ash'),
+  (4, 2, 100, 'Fir'), (5, NULL, NULL, 'cedar');
 INSERT INTO b VALUES (1, 2, 5), (2, 2, 50), (7, 1, NULL)
 """
 

@@ -126,3 +126,12 @@ SELECT id, (SELECT nextval('s') * 10 + b.id FROM b WHERE b.g = a.g ORDER BY w DE
 UPDATE b SET w = x FROM numbered AS v WHERE v.id = 3 AND b.id = 1 RETURNING w
 UPDATE b SET w = nextval('s') FROM a WHERE a.id = b.id RETURNING b.id, w
 DELETE FROM a USING (SELECT nextval('s') AS x) AS q WHERE id = x RETURNING id
+SELECT id, EXISTS (SELECT 1 FROM b WHERE b.g = a.g AND nextval('s') > 1) FROM a
+SELECT id, (SELECT max(x) FROM (SELECT a.id * 100 + nextval('s') AS x) AS q, b) FROM a
+SELECT id, (WITH c AS (SELECT a.id AS i) SELECT (SELECT i * 100 + nextval('s') FROM c)) FROM a
+SELECT g, (SELECT g * 100 + count(*) + 0 * random() FROM (SELECT 1) AS q) FROM a GROUP BY g
+SELECT id, (SELECT b.g FROM b WHERE b.g = a.g ORDER BY random() LIMIT 1), rank() OVER (ORDER BY name) FROM a
+SELECT * FROM (SELECT id, g FROM a) AS q WHERE g = (SELECT b.g FROM b WHERE b.id = q.id ORDER BY random() LIMIT 1)
+DELETE FROM a USING (SELECT id FROM a ORDER BY random() LIMIT 2) AS q WHERE a.id = q.id RETURNING 1
+UPDATE a SET g = 0 WHERE id IN (SELECT id FROM a ORDER BY random() LIMIT 2 FOR UPDATE SKIP LOCKED) RETURNING g
+UPDATE a SET (g, n) = (SELECT nextval('s'), a.id) RETURNING g, n

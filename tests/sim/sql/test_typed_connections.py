@@ -252,7 +252,7 @@ def test_on_three_nodes(seed):
         (
             ConnectionFunctions,
             "_once",
-            lambda _, call, *values: call(*values),
+            lambda _, _name, call, *values: call(*values),
             a_sequence_neither_waits_nor_repeats_nor_skips,
         ),
         (leases, "_GAP_MAX", seconds(900), an_advisory_lock_outlasts_a_stall_of_the_node),

@@ -2,8 +2,8 @@
 
 The design rests on these choices:
 
-- PostgreSQL's own query syntax is accepted only from the ORMs, whose forms are compared with the real server on
-  generated inputs.
+- Names, aggregates and volatile functions are resolved on the tree (`facts.py`). Where SQLite's planner could change
+  what is computed, a query is split into subqueries that it cannot merge (`stages.py`).
 - Clients and nodes have the same functions and collations, with frozen Unicode tables. Together they are SQL format 2.
 - Decimals of up to 15 digits stay REAL, which keeps them exactly and lets SQLite compare them. All arithmetic is on
   their text.

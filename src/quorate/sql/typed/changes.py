@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import walk
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
+from quorate.sql.typed.pushdown import push_conditions
 from quorate.sql.typed.queries import compile_common
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.returning import compile_returning, reads_changed_table
@@ -16,6 +16,7 @@ from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
 
@@ -57,8 +58,10 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     alias = change.target.alias or table.name
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
-    origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
-    conditions = [compile_filter(change.where, scope)] if change.where else []
+    origin, conditions = _from_and_where(change, scope)
+    if push_conditions(change.origin, change.where, scope):
+        scope = outer.inner(scope.sources[0])
+        origin, conditions = _from_and_where(change, scope)
     returning = compile_returning(change, scope, effects, prefix)
     # SQLite fills an item of WITH at its first use. These uses come before the first change.
     counts = [f"SELECT count(*) FROM ({outer.rows(one.query).text()})" for one in copies]
@@ -95,6 +98,12 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     elif effects.late_links or (effects.rowid and _upserts_several_rows(change)):
         steps = StepPlan(effects)
     return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
+
+
+def _from_and_where(change: nodes.Change, scope: Scope) -> tuple[str, list[str]]:
+    origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
+    conditions = [compile_filter(change.where, scope)] if change.where else []
+    return origin, conditions
 
 
 def _skipped_exclusions(change: nodes.Change, table: Relation) -> tuple[str, ...]:

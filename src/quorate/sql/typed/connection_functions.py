@@ -7,7 +7,8 @@ import asyncio
 import sqlite3
 import uuid
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
@@ -35,6 +36,11 @@ from quorate.sqlvalues import library, sql_error
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SLEEP_STEP_S: Final = 0.05
+_WITH_EFFECTS: Final = ("pg_nextval", "pg_setval", "pg_sleep", "pg_advisory")
+_NO_RUN: Final = object()
+
+# The name of a function, and its arguments.
+_CallKey = tuple[str, tuple[Any, ...]]
 
 
 class NeedsTurnError(Exception):
@@ -75,9 +81,13 @@ class ConnectionFunctions:
         self._wall_ns = session.store.pages.db.executor.env.clock.wall_ns
         self._statement_ns = self._transaction_ns = 0
         # The results of the calls in this statement, those that the current run has not used yet, and that run.
-        self._results: dict[object, list[Any]] = {}
-        self._unused: dict[object, list[Any]] = {}
+        self._results: dict[_CallKey, list[Any]] = {}
+        self._unused: dict[_CallKey, list[Any]] = {}
         self._run: object = None
+        # Those of them that the next statement takes over. See `repeating`.
+        self._inherited: dict[_CallKey, list[Any]] = {}
+        # The latest result of each call with an effect in this transaction.
+        self._effects: dict[_CallKey, Any] = {}
         self.last_values, self.settings = LastValues(), SessionSettings(partial(_required, self._driver, "settings"))
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
@@ -102,24 +112,45 @@ class ConnectionFunctions:
             "pg_advisory": self._advisory,
         }
         for name, function in volatile.items():
-            register(name, self._recorded(name, partial(self._once, function)))
+            register(name, self._recorded(name, partial(self._once, name, function)))
 
     def _recorded(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         return function if (driver := self._driver()) is None else driver.calls.recorded(name, function)
 
-    def _once(self, function: Callable[..., Any], *values: Any) -> Any:
+    def _once(self, name: str, function: Callable[..., Any], *values: Any) -> Any:
         if None in values:
             return None
-        driver, key = self._driver(), (function, values)
+        driver, key = self._driver(), (name, values)
         run = driver and driver.space.recorder.changes
         if run is not self._run:
             self._run, self._unused = run, {key: results[::-1] for key, results in self._results.items()}
         if unused := self._unused.get(key):
             return unused.pop()
+        has_effect = driver is not None and name in _WITH_EFFECTS
+        if driver is not None and has_effect and driver.calls.is_replaying:
+            return self._effects[key]  # a commit is checking an earlier write, and takes LookupError for a difference
         result = function(*values)
-        if run is not None:
+        if has_effect:
+            self._effects[key] = result
+        if run is not None or has_effect:
             self._results.setdefault(key, []).append(result)
         return result
+
+    @contextmanager
+    def repeating(self) -> Iterator[None]:
+        """Give the next statement the results of the one that raised NeedsTurnError, because it is that one again.
+
+        The locks of a transaction are taken again. They may have ended, and to take one twice changes nothing.
+        """
+        self._inherited = {
+            (name, values): results
+            for (name, values), results in self._results.items()
+            if not (name == "pg_advisory" and "xact" in values[0])
+        }
+        try:
+            yield
+        finally:
+            self._inherited = {}
 
     def _time(self, wall_ns: int = 0) -> Any:
         return library.encode(_EPOCH + timedelta(microseconds=(wall_ns or self._wall_ns()) // 1000))
@@ -140,7 +171,10 @@ class ConnectionFunctions:
 
     def begin_statement(self, driver: Driver) -> None:
         """See `Companion`."""
-        self._statement_ns, self._results, self._unused = self._wall_ns(), {}, {}
+        self._statement_ns = self._wall_ns()
+        self._results = self._inherited
+        self._inherited = {}
+        self._run = _NO_RUN
         self._transaction_ns = self._transaction_ns or self._statement_ns
         self.settings.apply()
         if self.locks.has_lost_any():
@@ -157,6 +191,7 @@ class ConnectionFunctions:
     def end_transaction(self) -> None:
         """See `Companion`."""
         self._transaction_ns = 0
+        self._effects.clear()
         self.settings.apply()
         self.locks.end_transaction()
 

@@ -89,6 +89,7 @@ class TypedDriver:
         self.driver, self._connection, self._space = driver, connection, driver.space
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
+        self._repeating = driver.companion.repeating
         # The schema with the definitions that no other connection sees.
         self._own: TypedSchema | None = None
 
@@ -265,7 +266,7 @@ class TypedDriver:
                     raise
                 is_doubtful = True
             except NeedsTurnError:
-                with self._as_one():
+                with self._repeating(), self._as_one():
                     self.driver.guarded(parsed.text, partial(self.driver.expect_pages, is_write=True))
                     outcome = self._run_compiled(parsed, items)
                     return outcome._replace(rows=list(outcome.rows))

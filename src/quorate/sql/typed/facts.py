@@ -99,9 +99,12 @@ class Facts:
         mark = self.mark(node)
         return bool(mark.role & roles) and level in (None, mark.level) and id(node) not in self.replaced
 
+    def _may_have(self, roles: Role) -> bool:
+        return bool(self.roles._value_ & roles._value_)  # the operators of Flag are slow, and every statement asks
+
     def find(self, tree: object, roles: Role, level: int | None = None) -> list[Any]:
         """Return the nodes of a tree for which `is_marked` holds."""
-        if not self.roles & roles:
+        if not self._may_have(roles):
             return []
         remaining = walk(tree, lambda node: id(node) in self.replaced)
         return [node for node in remaining if self.is_marked(node, roles, level)]
@@ -128,7 +131,7 @@ class Facts:
         def runs_once(node: object) -> bool:
             return isinstance(node, nodes.Subquery) and not self.column_levels(node, level)
 
-        if not self.roles & roles:
+        if not self._may_have(roles):
             return False
         remaining = walk(tree, lambda node: id(node) in self.replaced or runs_once(node))
         return any(self.is_marked(node, roles) for node in remaining)

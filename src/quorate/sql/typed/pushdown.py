@@ -13,20 +13,23 @@ from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.tree_search import walk
 
 
-def push_conditions(where: nodes.Term | None, scope: Scope) -> bool:
+def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Term | None, scope: Scope) -> bool:
     """Put narrower queries into `Unit.subqueries`. Return whether there are any, so that FROM is compiled again."""
     unit = scope.unit
-    if where is None or Role.EFFECT not in unit.facts.roles:
+    if Role.EFFECT not in unit.facts.roles:
         return False
+    required = _required_by(origin)
+    if where is not None:
+        required += nodes.conjuncts_of(where)
     is_changed = False
     for source in scope.sources:
         query = unit.subqueries.get(id(source.item))
         if query is None or source.is_optional or not unit.facts.has(query, Role.EFFECT):
             continue
         conditions = []
-        for condition in nodes.conjuncts_of(where):
+        for condition in required:
             columns = unit.facts.find(condition, Role.COLUMN)
-            used = {origin.source for one in columns for origin in unit.facts.mark(one).origins}
+            used = {own.source for one in columns for own in unit.facts.mark(one).origins}
             has_subquery = any(isinstance(one, nodes.Subquery) for one in walk(condition))
             if used == {source} and not has_subquery and not unit.facts.has(condition, Role.VOLATILE):
                 conditions.append(condition)
@@ -34,6 +37,16 @@ def push_conditions(where: nodes.Term | None, scope: Scope) -> bool:
             unit.subqueries[id(source.item)] = _narrowed(query, conditions, scope)
             is_changed = True
     return is_changed
+
+
+def _required_by(origin: nodes.FromItem | nodes.Join | None) -> list[nodes.Term]:
+    """Return the conditions of the inner joins."""
+    if not isinstance(origin, nodes.Join):
+        return []
+    conditions = _required_by(origin.left) + _required_by(origin.right)
+    if origin.kind == "inner" and origin.condition is not None:
+        conditions += nodes.conjuncts_of(origin.condition)
+    return conditions
 
 
 def _narrowed(query: nodes.Query, conditions: list[nodes.Term], scope: Scope) -> nodes.Query:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role, walk
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.queries import compile_items
@@ -17,6 +17,7 @@ from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOTED_VALUE, RESULT
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded, quoted
 
 

@@ -77,6 +77,14 @@ class Rows(NamedTuple):
         columns = [one.renamed(f"_{at}") for at, one in enumerate(self.columns)]
         return Rows(columns, after=f" FROM ({self.subquery()})", has_one_row=self.has_one_row)
 
+    def kept(self, unit: Unit) -> Rows:
+        """Return a query whose volatile rows are computed once, however often SQLite copies it or reads it."""
+        if not self.volatility:
+            return self
+        alias = unit.new_alias()
+        source = f"WITH {alias} AS MATERIALIZED ({self.text()}) SELECT * FROM {alias}"
+        return self.wrapped()._replace(after=f" FROM ({source})")
+
     def plain(self) -> Rows:
         """Return a plain query with the same rows."""
         return self if self.is_plain and not self.volatility else self.wrapped()
@@ -99,6 +107,7 @@ class Unit:
     # Whether the text goes into the schema, and whether SQLite takes subqueries in that place.
     is_stored: bool = False
     allows_subqueries: bool = True
+    has_locking_clause: bool = False
     # The query of each subquery or expanded view in FROM, and the columns of each SELECT, by the ids of their nodes.
     subqueries: dict[int, nodes.Query] = field(default_factory=dict)
     outputs: dict[int, list[Output]] = field(default_factory=dict)
@@ -153,6 +162,8 @@ class Scope:
     sets: dict[str, str] | None = None
     # Whether a subquery uses one of its aggregates or window functions, which must then be computed first.
     lends_results: bool = False
+    # Whether the volatile subqueries in its FROM are computed whole and kept, and not row by row as they are read.
+    keeps_subqueries: bool = True
     # See `row_columns`.
     row_column: str = ""
     uses_row_column: bool = False
@@ -227,7 +238,11 @@ class Scope:
 
     def table(self, name: str) -> tuple[Scope, Source | JoinAlias] | None:
         """Return the innermost table with a folded name, which hides all others, and its scope."""
-        return next(((scope, one) for scope in self.chain() for one in scope.tables() if one.name == name), None)
+        for scope in self.chain():
+            for table in scope.tables():
+                if table.name == name:
+                    return scope, table
+        return None
 
     def _required_table(self, name: str) -> tuple[Scope, Source | JoinAlias]:
         if (found := self.table(folded(name))) is None:

@@ -33,7 +33,7 @@ def compile_outputs(items: nodes.Items, scope: Scope) -> list[Output]:
 def compile_select(select: nodes.Select, query: nodes.Query, outer: Scope) -> Rows:
     """Compile the body of a query, and its ORDER BY."""
     clauses = _Clauses(select, query, outer.inner())
-    if push_conditions(select.where, clauses.scope):
+    if push_conditions(select.origin, select.where, clauses.scope):
         clauses = _Clauses(select, query, outer.inner())
     clauses.check()
     outer.unit.outputs[id(select)] = clauses.outputs
@@ -55,6 +55,10 @@ class _Clauses:
         self.query = query
         self.scope = scope
         self.facts = scope.unit.facts
+        # A locking clause also applies to the subqueries of FROM, but would not reach the tables of a kept one.
+        scope.unit.has_locking_clause |= bool(query.locking)
+        reads_all = not (query.limit or scope.unit.has_locking_clause)
+        scope.keeps_subqueries = reads_all and isinstance(select.origin, nodes.Join)
         self.origin = ""
         if select.origin:
             self.origin = compile_origin(select.origin, scope)
@@ -141,6 +145,8 @@ class _Clauses:
         if not self.facts.has([self.after_grouping, _terms(self.group)], Role.VOLATILE):
             return False
         if is_merged or self.select.is_distinct:
+            return True
+        if self.facts.has(_terms(self.order), Role.EFFECT) and not self.query.locking:  # SQLite may not need a key
             return True
         sorted_positions = {one.position for one in self.order}
         unsorted = [one.term for at, one in enumerate(self.outputs, 1) if at not in sorted_positions]

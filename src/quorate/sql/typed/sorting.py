@@ -26,27 +26,29 @@ class QueryKey(NamedTuple):
 def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefers_input: bool = False) -> QueryKey:
     """Compile a key. A number or a bare name can mean a column of the result."""
     facts = scope.unit.facts
-    columns = [QueryKey(one.term, one.value, at) for at, one in enumerate(outputs, 1)]
     if isinstance(term, nodes.Constant) and type(position := term.value) is int:
-        if not 1 <= position <= len(columns):
+        if not 1 <= position <= len(outputs):
             raise sql_error("42P10", f"position {position} of ORDER BY or GROUP BY is not in select list")
-        return columns[position - 1]
+        return QueryKey(*outputs[position - 1], position)
     if (
         isinstance(term, nodes.Reference)
         and not term.table
         and not (prefers_input and scope.own_columns(folded(term.column)))
     ):
+        columns = [QueryKey(*one, at) for at, one in enumerate(outputs, 1)]
         for spelled in (str, folded):
             if found := [one for one in columns if spelled(one.value.name) == spelled(term.column)]:
                 if not all(facts.is_same(one.term, found[0].term) for one in found):
                     raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
                 return found[0]
     value = scope.value(term)
+    if value.stored:
+        return QueryKey(term, value)
     is_volatile = facts.has(term, Role.VOLATILE)
-    for one in columns:
+    for at, one in enumerate(outputs, 1):
         is_same = facts.is_same(one.term, term) if is_volatile else one.value.sql == value.sql
-        if is_same and one.value.collation == value.collation and not value.stored:
-            return QueryKey(one.term if is_volatile else term, value, one.position)
+        if is_same and one.value.collation == value.collation:
+            return QueryKey(one.term if is_volatile else term, value, at)
     return QueryKey(term, value)
 
 

@@ -55,7 +55,7 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
     if isinstance(origin.origin, nodes.FunctionCall):
         text, source = _function(origin, origin.origin, scope)
     elif isinstance(origin.origin, nodes.Query):
-        rows = _subquery(origin, origin.origin, Scope(scope.unit, scope.outer))
+        rows = _subquery(origin, origin.origin, scope, scope.outer)
         text, source = _derived(f"({rows.subquery()})", rows.columns, origin.alias, scope, is_hidden=is_hidden)
     else:
         text, source = _table(origin, origin.origin, scope, is_hidden=is_hidden)
@@ -66,11 +66,14 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
     return text
 
 
-def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope) -> Rows:
+def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope, visible: Scope | None) -> Rows:
     """Compile the query of an item, or the narrower one that `push_conditions` has put in its place."""
-    rows = scope.rows(scope.unit.subqueries.setdefault(id(item), query))
-    scope.unit.facts.note_mark(item, Mark(rows.volatility))
-    return rows
+    unit = scope.unit
+    beside = Scope(unit, visible)
+    beside.level = scope.level
+    rows = beside.rows(unit.subqueries.setdefault(id(item), query))
+    unit.facts.note_mark(item, Mark(rows.volatility))
+    return rows.kept(unit) if scope.keeps_subqueries else rows
 
 
 def _namesakes(name: str, scope: Scope) -> list[Source]:
@@ -126,9 +129,7 @@ def _view_with_effects(item: nodes.FromItem, view: Relation, scope: Scope) -> Ro
     unit.facts.note_mark(item, Mark(volatility))
     if Role.EFFECT not in volatility or unit.is_stored:  # a definition has to follow later changes of the view
         return None
-    apart = Scope(unit)
-    apart.level = scope.level
-    rows = _subquery(item, Parser(view.query).query(), apart)
+    rows = _subquery(item, Parser(view.query).query(), scope, None)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]
         return None

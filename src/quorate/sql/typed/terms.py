@@ -204,14 +204,16 @@ def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
     rows = scope.rows(term.query)
     if term.use == "exists":
         if rows.volatility:
-            rows = scope.rows(_for_existence(term.query, scope)).wrapped()
+            first = scope.rows(_for_existence(term.query, scope)).wrapped()
+            rows = first._replace(after=first.after + " LIMIT 1", volatility=rows.volatility).kept(scope.unit)
         return Value(f"EXISTS ({rows.text()})", BOOL, is_nullable=False, name="exists")
+    rows = rows.kept(scope.unit)
     _check_width(rows.columns, 1)
     (column,) = unified(rows.columns, "a subquery")
     if term.use == "array":
         array = aggregated("array_agg", [column.renamed("_0")])
         return Value(
-            f"(SELECT coalesce({array.sql}, '[]') FROM ({rows.subquery()}))",
+            f"(SELECT coalesce({array.sql}, '[]') FROM ({rows.text()}))",
             array.type,
             is_nullable=False,
             collation=array.collation,
@@ -289,7 +291,7 @@ def _binary(name: str, values: list[Value]) -> Value:
 def _comparison(term: Operation, scope: Scope) -> Value:
     left, right, operator = _fields(term.operands[0], scope), term.operands[1], term.name.upper()
     if len(left) > 1 and isinstance(right, nodes.Subquery):
-        rows = at_most_one(scope.rows(right.query)).plain()
+        rows = at_most_one(scope.rows(right.query).kept(scope.unit)).plain()
         first, second = _compared([left, rows.columns], term.name)
         return Value(f"({_row(first)} {operator} ({rows.text(second)}))", BOOL)
     others = _fields(right, scope)
@@ -329,8 +331,11 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         found = _membership(Operation("in", [term.left, *items]), scope)
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
-        rows = scope.rows(term.right.query)
-        rows = rows.plain() if is_membership else _kept(rows, term, scope)
+        rows = scope.rows(term.right.query).kept(scope.unit)
+        rows = rows.plain() if is_membership else rows.wrapped()
+        # PostgreSQL computes both sides for each row of the subquery, up to the one that decides.
+        if not (is_membership or rows.has_one_row) and scope.unit.facts.has(term, Role.EFFECT):
+            raise unsupported("a function with effects in ANY or ALL of a subquery", "compare with ARRAY(subquery)")
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()
         if array.type == UNKNOWN:
@@ -353,18 +358,6 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
 
 
-def _kept(rows: Rows, term: nodes.Quantified, scope: Scope) -> Rows:
-    """Return a plain query that has the same rows for each value that is compared with them."""
-    if scope.unit.facts.has(term, Role.EFFECT) and not rows.has_one_row:  # PostgreSQL stops at the row that decides
-        raise unsupported("a function with effects in ANY or ALL of a subquery", "compare with ARRAY(subquery)")
-    if not rows.volatility:
-        return rows.wrapped()
-    alias = scope.unit.new_alias()
-    return rows.wrapped()._replace(
-        before=f"WITH {alias} AS MATERIALIZED ({rows.text()}) SELECT ", after=f" FROM {alias}"
-    )
-
-
 def _test_of_each(operator: str, left: list[Value], right: list[Value]) -> str:
     if operator in _COMPARISONS:
         first, second = _compared([left, right], operator)
@@ -382,7 +375,7 @@ def _connected(term: Operation, scope: Scope) -> Value:
     """Compile AND or OR. PostgreSQL looks at its constants before it computes anything."""
     operands = _merged(term, scope)
     texts = [_truth(one, scope).sql for one in operands]
-    if not scope.unit.facts.has(operands, Role.EFFECT):
+    if not scope.unit.facts.has_for_each_row(operands, Role.EFFECT, scope.level):
         return Value(_chained(term.name, texts), BOOL)
     constants = [text for one, text in zip(operands, texts, strict=True) if _is_given(one)]
     return Value(short_circuit(term.name, constants + texts), BOOL)

@@ -2,9 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import is_dataclass
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def children_of(tree: Any) -> list[Any]:
@@ -28,8 +26,3 @@ def walk(tree: object, is_leaf: Callable[[Any], bool] = lambda _: False) -> Iter
             if is_leaf(node):
                 continue
         waiting += reversed(children_of(node))
-
-
-def parts_of(tree: object, kind: type[T]) -> Iterator[T]:
-    """Yield all nodes of a class in a node or in a list of nodes, also those in subqueries."""
-    return (node for node in walk(tree) if isinstance(node, kind))

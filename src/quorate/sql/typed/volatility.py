@@ -43,6 +43,8 @@ def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:
             operands = arguments
         case nodes.Quantified(right=nodes.Subquery(use="value")):
             return []
+        case nodes.Quantified(_, left, nodes.Subquery(use="array")):  # it is never NULL, so the text has it once
+            operands = nodes.fields_of(left)
         case nodes.Quantified(_, left, array):
             operands = [*nodes.fields_of(left), array]
         case nodes.Operation("in", [_, *items]):
