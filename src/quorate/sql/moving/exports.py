@@ -11,6 +11,7 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.files import snapshot
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, MoveReport, SchemaBuilder
+from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, RowDigest, chunks, their_value
 from quorate.sql.moving.server import PostgresServer, connected, in_their_spelling
@@ -62,6 +63,12 @@ def export_postgresql(
             for name, pairs in shared.items()
             if pairs
         }
+        meanings = Meanings(server.run)
+        meanings.compare_database(plan)
+        for name, pairs in shared.items():
+            meanings.compare_columns(name, sources[name][0], [(theirs, ours) for ours, theirs in pairs])
+        for text in meanings.losses + meanings.notes:  # nothing is lost, because PostgreSQL can be set up as needed
+            report.note(f"note: {text}")
         report.progress("building indexes and constraints", 0, 0)
         for text in ["SET CONSTRAINTS ALL IMMEDIATE", *later, *(f"ANALYZE {quoted(name)}" for name in counts)]:
             server.run(text)

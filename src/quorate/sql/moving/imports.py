@@ -9,6 +9,8 @@ from quorate.common.sql_errors import DatabaseError
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, MoveReport, SchemaBuilder
+from quorate.sql.moving.id_positions import keep_position
+from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, their_value
 from quorate.sql.moving.server import PostgresServer, connected
@@ -94,12 +96,20 @@ def _prepare(
             return list(typed._typed.run(text, parameters))
 
     attempt = partial(_attempt, typed, stored_functions(server.run))
+    meanings = Meanings(server.run)
+    meanings.keep_order_of_bytes(plan)
+    meanings.compare_database(plan)
     builder = SchemaBuilder(plan, our_blueprint(run, our_catalog(run, plan)), attempt)
     builder.create_tables()
     builder.define(plan.after_tables)
     builder.check_migrations(server.run, run)
+    sources = sorted(row_sources(server.run).items())
+    created = our_catalog(run, plan)
+    for name, (source, _) in sources:
+        if table := created.describe(name):
+            meanings.notes += keep_position(server.run, plan, source, table, attempt)
     catalog, loads = our_catalog(run, plan), []
-    for name, (source, count) in sorted(row_sources(server.run).items()):
+    for name, (source, count) in sources:
         table = catalog.describe(name)
         if table is None or table.name != name or not (pairs := builder.shared_columns(table)):
             continue
@@ -107,6 +117,7 @@ def _prepare(
             builder.obstacles.append(f"{name} is not a table in the target")
         report.progress(f"checking {name}", 0, 0)
         builder.obstacles += _unfit_values(server, name, source, pairs)
+        meanings.compare_columns(name, source, pairs)
         order = ", ".join(f"t.{quoted(key)}" for key in plan.tables[name].primary_key)
         query = (
             f"SELECT {', '.join(their_value(*pair) for pair in pairs)} FROM {source} t {order and 'ORDER BY'} {order}"
@@ -117,6 +128,9 @@ def _prepare(
     begin = f"INSERT OR IGNORE INTO {PROGRESS_TABLE} (name) VALUES (?) RETURNING 1"
     new = [load.table.name for load in loads if run(begin, (load.table.name,))]
     builder.check_unused(name for name in new if not replace and run(f"SELECT 1 FROM {quoted(name)} LIMIT 1"))
+    builder.losses += meanings.losses
+    for text in meanings.notes:
+        report.note(f"note: {text}")
     builder.conclude(report, new, is_partial=is_partial)
     return loads
 
@@ -160,9 +174,12 @@ def _finish(plan: Blueprint, database: Database, report: MoveReport) -> None:
         target = our_blueprint(run, catalog := our_catalog(run, plan))
         for table in filter(None, map(catalog.describe, target.tables)):
             report.progress(f"checking the foreign keys of {table.name}", 0, 0)
-            excused = {one.parent for one in table.constraints if not one.is_valid}
-            for (parent,) in run("SELECT DISTINCT parent FROM pragma_foreign_key_check(?)", (table.name,)):
-                if parent not in excused:
+            excused = {(one.parent, one.columns) for one in table.constraints if not one.is_valid}
+            for parent, key in run("SELECT DISTINCT parent, fkid FROM pragma_foreign_key_check(?)", (table.name,)):
+                columns = run(
+                    'SELECT "from" FROM pragma_foreign_key_list(?) WHERE id = ? ORDER BY seq', (table.name, key)
+                )
+                if (parent, tuple(name for (name,) in columns)) not in excused:
                     raise DatabaseError(
                         f"rows of {table.name} refer to rows that {parent} lacks; delete or correct them"
                     )

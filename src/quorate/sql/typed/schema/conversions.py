@@ -11,7 +11,7 @@ from quorate.sql.typed.schema.catalog import IS_JSON_CHECK
 from quorate.sql.typed.schema.columns import INTEGER_BITS, relation_of, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.identities import with_identities
+from quorate.sql.typed.schema.identities import sequence_of, with_identities
 from quorate.sql.typed.schema.index_texts import index_statements
 from quorate.sql.typed.schema.indexes import add_index, drop_index
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
@@ -101,6 +101,8 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
         pair for pair in editor.catalog.referrers(table.name) if folded(old.name) in map(folded, pair[1].parent_columns)
     ]
     convert(editor, with_column(table, column), {column.name: value}, is_copied=is_copied)
+    if column.identity != "serial" and (sequence := sequence_of(column)):
+        editor.site.define(f"ALTER SEQUENCE {sequence} AS {column.type}")
     for child, key in keys if is_copied else ():
         editor.lock(child.name, keys=[key.parent + messages.REMOVALS])
         require_comparable(editor.find(child.name), key, editor.find(key.parent))
