@@ -63,6 +63,14 @@ class Thing(models.Model):
     token = models.UUIDField(null=True)
     address = models.GenericIPAddressField(null=True)
     document = models.JSONField(null=True)
+    name = models.TextField(null=True)
+    price = models.DecimalField(max_digits=5, decimal_places=2, null=True)
+
+    class Meta:
+        constraints = (
+            models.UniqueConstraint(models.functions.Lower("name").desc(), name="one_name"),
+            models.CheckConstraint(condition=models.Q(price__gt=0), name="is_priced"),
+        )
 
 
 class Visit(models.Model):
@@ -119,7 +127,7 @@ def fill():
         editor.create_model(Visit)
     Thing.objects.bulk_create(Thing(**{name: one}) for name, some in values().items() for one in some)
     Thing.objects.filter(id=Thing.objects.create(span=timedelta(seconds=2)).id).update(span=F("span") / 3)
-    Thing.objects.create(body="a\0b")
+    Thing.objects.create(body="a\0b", name="É")
     SAVED.write_bytes(pickle.dumps(read()))
 
 
@@ -140,6 +148,7 @@ def check_that_the_old_engine_finds_new_rows():
 def check_that_odd_rows_are_read_and_named():
     odd = [("count", F("id") + 0.5), ("count", 2**40), ("code", "abcd  "), ("address", "unknown")]
     odd += [("document", {"colour": "a\0"}), ("document", {"colour": "\ud83d"})]
+    odd += [("name", "é"), ("price", Decimal("0.001"))]
     if TIMES == "naive":
         odd.append(("at", datetime.fromisoformat("2024-03-31 02:30")))
     for name, value in odd:

@@ -5,8 +5,10 @@ from typing import Any
 
 from django.apps import apps
 from django.core.management.base import BaseCommand, CommandError
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, models, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, IntegrityError, connections, models, router, transaction
 from django.db.migrations.executor import MigrationExecutor
+from django.db.models.functions import RowNumber
+from django.db.models.lookups import IsNull
 
 from quorate.django.base import DatabaseWrapper
 from quorate.django.column_types import hints_of
@@ -70,8 +72,41 @@ def _upgrade(connection: DatabaseWrapper, *, may_recompute: bool) -> list[str]:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):
                     _convert_local_times(editor, table, column.name)
         for model, part in parts:
-            (editor.add_index if isinstance(part, models.Index) else editor.add_constraint)(model, part)
+            if isinstance(part, models.Index):
+                editor.add_index(model, part)
+            else:
+                _add_constraint(editor, model, tables[model], part)
     return sorted({*changed, *(tables[model].name for model, _ in parts)})
+
+
+def _add_constraint(editor: Any, model: Any, table: Any, constraint: Any) -> None:
+    """Add a constraint of a model, or name a row that violates it."""
+    alias = editor.connection.alias
+    try:
+        with transaction.atomic(alias):
+            editor.add_constraint(model, constraint)
+    except IntegrityError as cause:
+        rows = models.QuerySet(model, using=alias).order_by()
+        if isinstance(constraint, models.CheckConstraint):
+            parts = [constraint.condition]
+            is_met = models.ExpressionWrapper(constraint.condition, models.BooleanField())
+            rows = rows.alias(quorate_is_met=is_met).filter(quorate_is_met=False)
+        elif isinstance(constraint, models.UniqueConstraint):
+            parts = [*map(models.F, constraint.fields)]
+            parts += [
+                one.get_expression_for_validation() if hasattr(one, "get_expression_for_validation") else one
+                for one in constraint.expressions
+            ]
+            rows = rows.filter(constraint.condition or models.Q())
+            if constraint.nulls_distinct is not False:
+                rows = rows.filter(*(IsNull(one, rhs=False) for one in parts))
+            rows = rows.annotate(quorate_place=models.Window(RowNumber(), parts)).filter(quorate_place=2)
+        else:
+            raise
+        names = sorted({path[0] for one in parts for path in model._get_expr_references(one)})
+        for key in rows.values_list(*(one.attname for one in model._meta.pk_fields))[:1]:
+            raise _typed.unfit_row(table, key, '", "'.join(names), f'violates "{constraint.name}"') from cause
+        raise
 
 
 def _convert_local_times(editor: Any, table: Any, column: str) -> None:
