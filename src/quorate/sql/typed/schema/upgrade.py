@@ -43,7 +43,7 @@ def upgrade(connection: Any) -> list[str]:
 def lock_database(connection: Any) -> None:
     """Make all writers wait for the open transaction of a typed connection, which is going to upgrade.
 
-    Otherwise its first definition begins a branch, and that fails if an old backend commits meanwhile.
+    The caller can then compare the rows before and after. A branch would let other commits in between.
     """
     driver = connection._typed.driver
 
