@@ -12,7 +12,7 @@ import pytest
 from django.apps import AppConfig
 from django.conf import settings
 from django.core.management import call_command
-from django.db import NotSupportedError, connection, models
+from django.db import NotSupportedError, connection, connections, models
 from django.db.models import Avg, Case, F, Subquery, Sum, When
 from django.db.models.functions import Abs, Cast, Round
 
@@ -95,6 +95,16 @@ def check_what_releases_have_stored():
     assert quorate.sql.open(connection.location.url).execute("SELECT * FROM totals").fetchall() == [(0.3,)]
 
 
+def check_view_through_the_new_engine():
+    only(amount=Decimal("0.1"))
+    query = entries.values("wait").annotate(total=Sum(F("amount") * 3)).query
+    with connection.schema_editor() as editor:
+        editor.execute(f"CREATE VIEW report AS {query}")
+    found = connections["new"].cursor().execute("SELECT total FROM report").fetchall()
+    assert [str(total) for (total,) in found] == ["0.3"], found
+    connection.cursor().execute("DROP VIEW report")
+
+
 def check_upgrade():
     only(amount=Decimal("1.1"), wide=Decimal("10.5"), wait=timedelta(seconds=5))
     assert entries.using("new").update(amount=F("amount") * 1) == 1
@@ -114,5 +124,6 @@ check_sums_that_cancel()
 check_large_and_small_values()
 check_large_statements()
 check_what_releases_have_stored()
+check_view_through_the_new_engine()
 check_upgrade()
 print("finished")

@@ -1,7 +1,6 @@
 """Expressions, aggregates, views and indexes of `sqlite+quorate://`."""
 
 from decimal import Decimal
-from fractions import Fraction
 
 import sqlalchemy as sa
 from arithmetic import COLUMNS, aggregated, as_decimal, build, exact, expression_of, half_up, rows_of
@@ -70,7 +69,7 @@ def check_sixteen_digits(sql, random):
     amount = Decimal(random.randrange(10**15, 4 * 10**15)).scaleb(-2)
     sql.execute(LINES.update().values(result=amount))
     sql.execute(LINES.update().values(result=LINES.c.result + 1))
-    check("alchemy digits", amount, lambda: sql.scalar(sa.select(LINES.c.result)), Fraction(amount + 1))
+    check("alchemy digits", amount, lambda: sql.scalar(sa.select(LINES.c.result)), amount + 1)
 
 
 def check_index(sql, expression):
