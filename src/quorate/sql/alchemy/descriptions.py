@@ -13,8 +13,7 @@ from quorate.sql.typed.schema.model import (
     IndexPart,
     TableDefinition,
 )
-from quorate.sql.typed.sequences import _with_options
-from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.sequences import new_sequence
 from quorate.sqlcore import TYPED_SOURCE, Tokens
 
 _SPELLINGS: Final = {"bool": "BOOLEAN", "int2": "SMALLINT", "int4": "INTEGER", "int8": "BIGINT", "bpchar": "CHAR",
@@ -45,7 +44,7 @@ def _type_of(column: ColumnDefinition) -> Any:
 
 
 def _identity_of(column: ColumnDefinition) -> dict[str, Any]:
-    row = _with_options(Reader(f"AS {column.type} {column.identity_options}"), None, column.name)
+    row = new_sequence(column.name, f"AS {column.type} {column.identity_options}")
     cache = re.search(r"cache\s+(\d+)", column.identity_options, re.IGNORECASE)
     return {
         "always": column.identity == "always",

@@ -142,6 +142,11 @@ def _change_of_ids(reader: Reader, name: str, table: str) -> IdsChange:
     return IdsChange(table, given.get("start"), "last" in given, given.get("last"))
 
 
+def new_sequence(name: str, options: str) -> SequenceRow:
+    """Return the row that CREATE SEQUENCE would store."""
+    return _with_options(_options(Reader(options)), None, name)
+
+
 def _options(reader: Reader) -> dict[str, Any]:
     given: dict[str, Any] = {}
     while reader.word:
