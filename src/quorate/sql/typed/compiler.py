@@ -69,7 +69,7 @@ def compile_tree(
     is_stored: bool = False,
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
-    unit = Unit(relations, compile_term, compile_query, types, values, is_stored=is_stored)
+    unit = Unit(relations, compile_term, compile_query, types, values, tree=tree, is_stored=is_stored)
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True

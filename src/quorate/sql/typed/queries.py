@@ -5,7 +5,7 @@ from collections.abc import Callable
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.operands import Value, unified
-from quorate.sql.typed.scopes import Output, Rows, Scope
+from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope
 from quorate.sql.typed.selects import compile_outputs, compile_select
 from quorate.sql.typed.sorting import compile_key, sorted_rows
 from quorate.sql.typed.sources import with_names
@@ -122,7 +122,15 @@ def _values(values: nodes.ValueRows, scope: Scope) -> Rows:
     if scope.unit.facts.column_levels(values.rows[0], scope.level):  # SQLite would keep the name of a bare column
         rows[0] = [one.renamed(f"+{one.sql}") for one in rows[0]]
     texts = ", ".join(f"({', '.join(one.sql for one in row)})" for row in rows)
-    return Rows(columns, after=f" FROM (VALUES {texts})", has_one_row=len(rows) == 1)
+    source = f"VALUES {texts}"
+    # If SQLite 3.55 reads VALUES directly on the left of a right join, its columns are NULL when that join runs again.
+    if len(rows) > 1 and _has_right_join(scope.unit.tree):
+        source = f"SELECT * FROM ({source}){UNLIMITED}"
+    return Rows(columns, after=f" FROM ({source})", has_one_row=len(rows) == 1)
+
+
+def _has_right_join(tree: object) -> bool:
+    return any(isinstance(one, nodes.Join) and one.kind in ("right", "full") for one in walk(tree))
 
 
 def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[Value]], None] | None) -> Rows:

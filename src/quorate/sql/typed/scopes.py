@@ -104,6 +104,7 @@ class Unit:
     pinned: dict[tuple[int, Callable[[Any], Any]], Any] = field(default_factory=dict)
     tables: list[Relation] = field(default_factory=list)
     numbers: Iterator[int] = field(default_factory=count)
+    tree: nodes.Query | nodes.Change | None = None
     # Whether the text goes into the schema, and whether SQLite takes subqueries in that place.
     is_stored: bool = False
     allows_subqueries: bool = True

@@ -142,6 +142,8 @@ class _Clauses:
         is_merged = self.is_grouped or scope.has_window or bool(self.distinct)
         if scope.lends_results or (scope.sets and is_merged):
             return True
+        if scope.has_window and self.is_grouped and not self.group:  # SQLite overlooks an aggregate inside a window
+            return True
         if not self.facts.has([self.after_grouping, _terms(self.group)], Role.VOLATILE):
             return False
         if is_merged or self.select.is_distinct:

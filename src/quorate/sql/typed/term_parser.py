@@ -130,6 +130,8 @@ class TermParser(Reader, ABC):
         if not (quantifier := self.take("any (", "some (", "all (")):
             return Operation(name, [left, self.expression(rank + 1)])
         right = nodes.Subquery(self.query()) if self.word in QUERY_STARTS else self.expression()
+        if self.word != ")" and isinstance(right, nodes.Subquery) and right.use == "value":
+            right.query = self._query_after(right.query)
         self.expect(")")
         return nodes.Quantified(name, left, right, quantifier == "all (")
 
