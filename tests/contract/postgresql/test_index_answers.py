@@ -97,6 +97,26 @@ def test_indexes_leave_the_answer_of_postgresql(plain, indexed, peer, script):
     assert answers(indexed, statements) == answers(plain, statements) == answers(peer, statements)
 
 
+@pytest.mark.parametrize(
+    ("index", "target"),
+    [
+        ('(title COLLATE "C")', "(title)"),
+        ("(title text_pattern_ops)", "(title)"),
+        ("(title DESC) NULLS NOT DISTINCT", "(title)"),
+        ("(lower(title))", "(lower(title))"),
+        ("(amount, title)", "(title, amount)"),
+        ("(amount) WHERE title LIKE 'b%'", "(amount) WHERE title LIKE 'b%'"),
+        ("(amount) WHERE tags @> '{b}' AND id > 0", "(amount) WHERE tags @> '{b}' AND id > 0"),
+        ("((data -> 'k'))", "((data -> 'k'))"),
+    ],
+)
+def test_an_upsert_finds_its_row_by_any_unique_index(indexed, peer, index, target):
+    rows = """(7, 'banana', '{b}', '{"k": [2.0]}', 1), (8, NULL, NULL, NULL, NULL)"""
+    upsert = f"INSERT INTO doc VALUES {rows} ON CONFLICT {target} DO UPDATE SET up = NULL RETURNING *"
+    statements = [f"CREATE UNIQUE INDEX ON doc {index}", upsert]
+    assert answers(indexed, statements) == answers(peer, statements)
+
+
 def test_an_index_on_an_expression_does_not_separate_it_from_its_group(plain, indexed):
     text = "SELECT data ->> ? = '[1]' FROM doc WHERE id = 1 GROUP BY data ->> ?"
     assert [one.execute(text, ["k", "k"]).fetchall() for one in (plain, indexed)] == [[(True,)]] * 2

@@ -254,7 +254,7 @@ class TypedDriver:
             try:
                 run = self._run_skipping if prepared.source else self._run_prepared
                 given = (with_decimals(values, prepared.decimals) for _, values in items)
-                rows, _, count = run(prepared, [with_spellings(values, prepared.spelled) for values in given])
+                rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
                 decode = (
                     self.own_decoder(prepared.columns)
                     if self.own_decoder and not parsed.explanation
@@ -275,30 +275,31 @@ class TypedDriver:
                 if prepared.ids:
                     self._last_values.note_ids(prepared.ids, space.engine.last_insert_rowid() if count > 0 else None)
 
-    def _run_prepared(self, prepared: Prepared, items: list[Any]) -> Outcome:
+    def _run_prepared(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
         statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]
         if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
             statement, given = Statement(self._space.engine, short[0]), [short[1]]
             statement.has_effects = prepared.statement.has_effects
         if prepared.steps is not None:
-            statement = SteppedWrite(self.driver, prepared.steps, items[0]).added_to(statement)
+            statement = SteppedWrite(self.driver, prepared.steps, schema.links, items[0]).added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)
 
-    def _run_skipping(self, prepared: Prepared, items: list[Any]) -> Outcome:
+    def _run_skipping(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
         """Insert the rows that violate no exclusion constraint. A batch with a violation is tried again in halves."""
         assert prepared.source is not None, "the statement was split"
         self._connection._before_driven(is_write=True, is_rows=True)
         rows, count, given = list[Any](), 0, {at: items[0][at] for at in prepared.order if at < len(items[0])}
         with self._as_one(self.driver.level):
             new = [
-                given | dict(enumerate(row, len(items[0]))) for row in self._run_prepared(prepared.source, items).rows
+                given | dict(enumerate(row, len(items[0])))
+                for row in self._run_prepared(schema, prepared.source, items).rows
             ]
             batches = [new] if new else []
             while batches:
                 batch = batches.pop()
                 try:
                     with self._as_one():
-                        outcome = self._run_prepared(prepared, batch)
+                        outcome = self._run_prepared(schema, prepared, batch)
                     rows += outcome.rows
                     count += outcome.changed_count
                 except (apsw.ConstraintError, sqlite3.IntegrityError) as error:

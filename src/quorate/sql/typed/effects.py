@@ -12,7 +12,6 @@ from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.returning import named_tables
 from quorate.sql.typed.schema.catalog import Catalog
@@ -48,12 +47,10 @@ def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
     if change.resolution:  # only SQLite has OR FAIL and its relatives, so its rules apply
         return Effects()
     actions = _actions(_first_event(change), catalog)
-    effects = Effects(rowid=_rowid_name(table))
-    if _depend_on_timing(actions):
-        effects = effects._replace(late_links=SchemaLinks(catalog))
+    effects = Effects(rowid=_rowid_name(table), acts_late=_depend_on_timing(actions))
     returned = _read_tables(named_tables(change.returning), change, catalog)
     in_conflicts = sorted(named_tables(change.conflicts))
-    if not (effects.late_links or returned or in_conflicts):
+    if not (effects.acts_late or returned or in_conflicts):
         return effects
     changed = _with_triggered({folded(table.name), *(one.child for one in actions)}, catalog)
     if not all(_has_visible_changes(name, catalog) for name in changed):

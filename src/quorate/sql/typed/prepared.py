@@ -15,6 +15,7 @@ from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import NO_COLUMN
@@ -128,6 +129,7 @@ class TypedSchema:
 
     def __init__(self, tag: bytes, number: int, catalog: Catalog) -> None:
         self.tag, self.number, self.catalog, self.enums = tag, number, catalog, catalog.enums
+        self.links = SchemaLinks(catalog)
         self._of_engine: dict[str, Relation | None] = {}
         self._statements: dict[object, list[Prepared]] = {}
         self._length = 0

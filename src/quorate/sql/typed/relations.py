@@ -1,12 +1,9 @@
 """What the compiler of statements knows about tables and views."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from quorate.sqlvalues import SqlType
-
-if TYPE_CHECKING:
-    from quorate.sql.typed.referential_actions import SchemaLinks
 
 
 class StoredForm(NamedTuple):
@@ -86,8 +83,8 @@ class Effects(NamedTuple):
 
     # A name for the rowid of its table.
     rowid: str = ""
-    # The foreign keys, if their actions have to wait for its last row.
-    late_links: "SchemaLinks | None" = None
+    # Whether its referential actions have to wait for its last row.
+    acts_late: bool = False
     # The folded names of the tables that RETURNING reads, and of those among them that the write may change.
     read_by_returning: tuple[str, ...] = ()
     stale_in_returning: frozenset[str] = frozenset()

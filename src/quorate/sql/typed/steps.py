@@ -19,7 +19,7 @@ from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.connection_functions import ConnectionFunctions
-from quorate.sql.typed.referential_actions import ActionQueue
+from quorate.sql.typed.referential_actions import ActionQueue, SchemaLinks
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
@@ -31,12 +31,13 @@ _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 class SteppedWrite:
     """The `Steps` of one statement on one connection. The values are the parameters for the query of step 3."""
 
-    def __init__(self, driver: Driver, plan: StepPlan, values: Sequence[Any]) -> None:
+    def __init__(self, driver: Driver, plan: StepPlan, links: SchemaLinks, values: Sequence[Any]) -> None:
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._space = driver.space
         self._engine = driver.space.engine
         self._notes = driver.companion.row_notes
         self._plan = plan
+        self._links = links
         self._values = values
 
     def added_to(self, shared: Statement) -> Statement:
@@ -81,11 +82,10 @@ class SteppedWrite:
 
     @contextmanager
     def _acting_late(self) -> Iterator[None]:
-        links = self._plan.effects.late_links
-        if links is None or not self._space.has_foreign_keys:
+        if not (self._plan.effects.acts_late and self._space.has_foreign_keys):
             yield
             return
-        queue = ActionQueue(self._engine, links)
+        queue = ActionQueue(self._engine, self._links)
         self._engine.config(_FOREIGN_KEYS, 0)
         try:
             with self._watching(queue.note):
@@ -97,7 +97,7 @@ class SteppedWrite:
         for key in queue.broken_keys():
             can_wait = self._space.deferrals.is_open and key.child not in queue.temporary_tables
             if not can_wait or self._space.is_immediate(key):
-                raise links.violation(key)
+                raise self._links.violation(key)
 
     # -- RETURNING --------
 
