@@ -145,7 +145,7 @@ def change_of_reference(scope, table):
     statements = [
         f"INSERT INTO {table.name} (id, up) VALUES ({scope.dice.randint(11, 99)}, {parent})",
         f"INSERT INTO {table.name} (id) VALUES ({parent}) ON CONFLICT DO NOTHING",
-        f"UPDATE {table.name} SET up = {parent} WHERE id = {row_id}",
+        f"UPDATE {table.name} SET up = {parent} WHERE id = {row_id} AND up IS DISTINCT FROM {parent}",
         f"UPDATE {table.name} SET up = NULL WHERE up = {parent}",
         f"DELETE FROM {table.name} WHERE id = {row_id}",
         f"DELETE FROM {table.name} WHERE up = {parent}",

@@ -29,7 +29,7 @@ class Difference(NamedTuple):
     @property
     def symptom(self):
         """Return what a smaller script must keep, so that it shows the same fault."""
-        return self.reference, self.aspect, self.step.role, self.expected.sqlstate, self.found.sqlstate
+        return self.reference, self.aspect, self.step.role, self.expected.sqlstate, self.found.message[:28]
 
     def __str__(self):
         lines = []

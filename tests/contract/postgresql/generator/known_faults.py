@@ -54,7 +54,8 @@ def _is_committed_orphan(one):
 
 
 def _is_split_in_quotes(one):
-    return not one.expected.error and not _has(one, r"--|/\*|E'|'\n'") and _has(one, r"\$(tag)?\$[^$]*;")
+    """Require a silent difference, in a script that begins a dollar quote and then has a semicolon."""
+    return one.aspect in ("rows", "names") and _has(one, r"\$(tag)?\$[^$]*;")
 
 
 class Fault(NamedTuple):

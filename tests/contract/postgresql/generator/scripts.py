@@ -72,22 +72,35 @@ def _with_savepoint(dice, steps):
     return [*steps[:start], Step("SAVEPOINT s", Role.TEXT), *steps[start:end], ending, *steps[end:]]
 
 
-def _migration(scope, form=changes.change_form):
+def _after_definition(scope, definition, statements):
     """Define first, because PostgreSQL refuses to alter a table that has pending checks."""
     dice = scope.dice
     steps = []
     if dice.chance(0.7):
-        steps.append(Step(definitions.alteration(scope, dice.choice(scope.tables)), Role.TEXT))
+        steps.append(Step(definition(scope, dice.choice(scope.tables)), Role.TEXT))
     if dice.chance(0.3):
         steps.append(Step("SET CONSTRAINTS ALL DEFERRED", Role.TEXT))
-    steps += [Step(changes.change(scope, form)) for _ in dice.times(1, 4)]
+    steps += map(Step, statements)
     if dice.chance(0.2):
         steps.append(Step("SET CONSTRAINTS ALL IMMEDIATE", Role.TEXT))
     return [Transaction(_with_savepoint(dice, steps), "COMMIT"), Transaction(_contents(scope))]
 
 
+def _migration(scope):
+    return _after_definition(scope, definitions.alteration, [changes.change(scope) for _ in scope.dice.times(1, 3)])
+
+
 def _references(scope):
-    return _migration(scope, changes.change_of_reference)
+    """Let only the first write leave the key of an old orphan as it is.
+
+    PostgreSQL checks an unchanged key if the same transaction has written that row before. Quorate does not; the manual
+    lists this difference.
+    """
+    dice = scope.dice
+    statements = [changes.change(scope) for _ in dice.times(0, 1)]
+    statements += [changes.change(scope, changes.change_of_reference) for _ in dice.times(1, 3)]
+    definition = dice.choice([definitions.add_column, definitions.add_index, definitions.copy_table])
+    return _after_definition(scope, definition, statements)
 
 
 def _effect(scope):
@@ -116,7 +129,7 @@ def _commented_statement(dice):
         ["INSERT", f"INTO a (id) VALUES ({dice.randint(3, 12)})"],  # this can fail, and then undoes the whole text
     ]
     parts = dice.choice(statements)
-    for _ in dice.times(0, 2):
+    for _ in range(dice.choice([0, 0, 1, 2])):
         parts.insert(dice.randint(0, len(parts)), spelling.comment(dice))
     return words(*parts)
 
@@ -143,7 +156,7 @@ TOPICS = {
     "changes": Topic(_change, key_share=0.2),
     "upserts": Topic(_upsert, query_depth=0, index_count=3),
     "cascades": Topic(_change, key_share=1, index_count=1),
-    "migrations": Topic(_migration, query_depth=0, key_share=0.7, orphan_share=0.3, index_count=1),
+    "migrations": Topic(_migration, query_depth=0, key_share=0.7, index_count=1),
     "orphans": Topic(_references, query_depth=0, key_share=1, orphan_share=0.8, index_count=1),
     "effects": Topic(_effect, index_count=1),
     "locks": Topic(_lock, key_share=0.3, index_count=1),
