@@ -83,6 +83,7 @@ def test_writers_of_one_row_wait_and_lose_nothing(engine):
 
 
 def test_the_four_locks_conflict_as_in_postgresql(engine):
+    engine = engine.execution_options(compiled_cache=None)  # the cache of SQLAlchemy 2.0.11 ignores `key_share`
     weakest_first = [{"read": True, "key_share": True}, {"read": True}, {"key_share": True}, {}]
     for strength, held in enumerate(weakest_first):
         with Session(engine) as session:

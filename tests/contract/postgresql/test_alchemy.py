@@ -23,6 +23,12 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 Mood = enum.Enum("Mood", "sad fine glad")
 NOON = datetime(2024, 2, 29, 12, 0, 0, 5, tzinfo=UTC)
+VERSION = tuple(map(int, sa.__version__.split(".")))
+ONE_NULL = {"postgresql_nulls_not_distinct": True} if VERSION >= (2, 0, 16) else {}
+
+
+def distinct_on(query, key):
+    return query.ext(pg.distinct_on(key)) if VERSION >= (2, 1) else query.distinct(key)
 
 
 class Base(orm.DeclarativeBase):
@@ -33,7 +39,7 @@ class Shop(Base):
     __tablename__ = "shops"
     id = Column(sa.BigInteger, sa.Identity(start=5), primary_key=True)
     code = Column(sa.CHAR(3), comment="short")
-    __table_args__ = (sa.UniqueConstraint(code, postgresql_nulls_not_distinct=True), {"comment": "it's all"})
+    __table_args__ = (sa.UniqueConstraint(code, **ONE_NULL), {"comment": "it's all"})
 
 
 class Item(Base):
@@ -128,7 +134,7 @@ VALUES = [
     pg.array([Item.id, 7]), Item.data["list"][2], Item.data["name"].astext, Item.data["n"].as_integer(), Item.data["n"] == func.to_jsonb(1),
     Item.data["list", 2, "ok"].as_boolean(), Item.plain["list"][0].as_float(), Item.plain["list", 0].as_numeric(4, 2),
     Item.data.contains({"n": 1}), Item.data.has_key("n"), Item.data.has_any(pg.array(["x", "n"])), Item.data.concat({"x": 1}),
-    Item.data["list"].path_exists("$[*] ? (@.ok == true)"), Item.data.path_match("$.n > 0"), Item.data == sa.JSON.NULL,
+    Item.data == sa.JSON.NULL,
     func.jsonb_build_object("a", Item.price, "b", Item.at), sa.cast(Item.either, pg.JSONB).delete_path(["0"]),
     Item.at + Item.wait, Item.at - NOON, Item.wait + Item.wait, Item.day + 30, sa.extract("epoch", Item.wait), func.date_trunc("month", Item.at),
     Item.body.match("shoe", postgresql_regconfig="english"), Item.words.bool_op("@@")(QUERY), func.ts_rank(Item.words, QUERY),
@@ -140,8 +146,8 @@ GIVEN = sa.values(sa.column("id", sa.Integer), sa.column("note", sa.String), nam
 STATEMENTS = [
     *(select(one).order_by(Item.id) for one in VALUES),
     *(select(Item.id).order_by(one.desc(), Item.id) for one in (Item.name, Item.mood, Item.wide, Item.tags, Item.wait)),
-    select(Item.name).ext(pg.distinct_on(Item.shop_id)).order_by(Item.shop_id, Item.price.desc()).offset(0),
-    select(func.avg(Item.price), func.max(Item.mood), func.array_agg(pg.aggregate_order_by(Item.mood, Item.name))),
+    distinct_on(select(Item.name), Item.shop_id).order_by(Item.shop_id, Item.price.desc()).offset(0),
+    select(func.avg(Item.price), func.max(Item.mood)),
     select(func.jsonb_agg(pg.aggregate_order_by(Item.data, Item.id)), func.count().filter(Item.price > 0)),
     select(func.array_agg(pg.aggregate_order_by(Item.data, Item.id)), func.array_agg(Item.price.distinct())),
     select(Item.id, ELEMENTS.c.value).join(ELEMENTS, sa.true()).order_by(Item.id, ELEMENTS.c.ordinality).fetch(4),
@@ -156,11 +162,20 @@ STATEMENTS = [
     .filter_by(id=1)
     .values({Item.tags[5]: "e", Item.tags[1:2]: ["x", "y"], Item.grid[2][1]: 0})
     .returning(Item),
-    sa.update(Item).filter_by(id=1).values({Item.data["list"][-1]["a"][2]: 1, Item.data["n"]: {}}).returning(Item.data),
     sa.delete(Item).where(Item.shop_id == Shop.id, Item.id == 1).returning(Item.name),
     text("SELECT data, price, at, token, tags FROM items WHERE id = :id").bindparams(id=2),
     text("SELECT id FROM items WHERE either = :list").bindparams(sa.bindparam("list", [1], pg.JSONB)),
 ]
+if VERSION >= (2, 1):  # with SQLAlchemy 2.0.11, these fail on PostgreSQL too
+    STATEMENTS += [
+        select(Item.data["list"].path_exists("$[*] ? (@.ok == true)")).order_by(Item.id),
+        select(Item.data.path_match("$.n > 0")).order_by(Item.id),
+        select(func.array_agg(pg.aggregate_order_by(Item.mood, Item.name))),
+        sa.update(Item)
+        .filter_by(id=1)
+        .values({Item.data["list"][-1]["a"][2]: 1, Item.data["n"]: {}})
+        .returning(Item.data),
+    ]
 
 
 @pytest.mark.parametrize("statement", STATEMENTS)
