@@ -124,14 +124,13 @@ def sql(
 
 def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, notation: str, batch: int) -> None:
     from quorate.cli.sql_databases import in_dialect, refuse_file_as_input, warn_if_new
-    from quorate.sql import DatabaseScript, Shell
-    from quorate.sql.csv_exact import exact_decoder
+    from quorate.sql import DatabaseScript, Shell, csv_exact
 
     if script is None:
         refuse_file_as_input()
     warn_if_new(database := in_dialect(open_, dialect))
     if notation == "exact-csv" and database._typed:
-        database._typed.own_decoder = exact_decoder
+        database._typed.own_decoder = csv_exact.exact_decoder
     show = _printer(notation)
     shell = Shell(database, show)
     _run(shell, database.name, script, show, lambda name: DatabaseScript(shell, name, batch))

@@ -11,10 +11,20 @@ from quorate.sqlvalues.casts import cast_template
 from quorate.sqlvalues.collations import collation_of, collations, equality_key
 from quorate.sqlvalues.enums import supply_collation
 from quorate.sqlvalues.forms import VALUE_ERRORS, TypedValue, data_error
-from quorate.sqlvalues.parameters import decoder, encode, type_of
+from quorate.sqlvalues.parameters import SpelledJson, decoder, encode, type_of
 from quorate.sqlvalues.signatures import IMPLEMENTATIONS, Implementation
 
-__all__ = ["TypedValue", "cast_template", "collation_of", "decoder", "encode", "equality_key", "install", "type_of"]
+__all__ = [
+    "SpelledJson",
+    "TypedValue",
+    "cast_template",
+    "collation_of",
+    "decoder",
+    "encode",
+    "equality_key",
+    "install",
+    "type_of",
+]
 
 # Each of them fills the tables when it is imported. Arrays come after the types of their elements.
 _MODULES: Final = (

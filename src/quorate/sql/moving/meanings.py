@@ -16,8 +16,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.sequences import Run
 from quorate.sql.typed.terms import known_collation
 from quorate.sqlcore import quoted
-from quorate.sqlvalues import DEFAULT_CONFIGURATION
-from quorate.sqlvalues.dictionary import text_key
+from quorate.sqlvalues import DEFAULT_CONFIGURATION, form_of
 
 _SAMPLE_ROW_COUNT: Final = 10_000
 _SAMPLE_LENGTH: Final = 100
@@ -132,7 +131,7 @@ class Meanings:
 
 def _swapped(texts: list[str], column: ColumnDefinition) -> tuple[str, str] | None:
     """Return two neighbours that one of our columns has in the other order."""
-    key: Callable[[str], Any] = text_key
+    key: Callable[[str], Any] = form_of("text").sort_key or str
     if column.labels:
         key = column.labels.index
         texts = [one for one in texts if one in column.labels]

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.relations import Relations, TypedColumn
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues.parameters import SpelledJson
+from quorate.sqlvalues import library
 
 _AS_JSONB: Final = "'explicit dynamic jsonb'"
 
@@ -55,6 +55,6 @@ def with_spellings(values: Sequence[Any], numbers: frozenset[int]) -> Sequence[A
         return values
     found = list(values)
     for number in numbers:
-        if isinstance(found[number], SpelledJson):
+        if isinstance(found[number], library.SpelledJson):
             found[number] = found[number].spelling
     return found
