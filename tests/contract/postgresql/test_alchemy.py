@@ -2,6 +2,7 @@
 
 import asyncio
 import enum
+import re
 import textwrap
 import uuid
 from datetime import UTC, date, datetime, time, timedelta
@@ -23,7 +24,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 Mood = enum.Enum("Mood", "sad fine glad")
 NOON = datetime(2024, 2, 29, 12, 0, 0, 5, tzinfo=UTC)
-VERSION = tuple(map(int, sa.__version__.split(".")))
+VERSION = tuple(map(int, re.findall(r"\d+", sa.__version__)))
 ONE_NULL = {"postgresql_nulls_not_distinct": True} if VERSION >= (2, 0, 16) else {}
 
 
@@ -201,6 +202,8 @@ def without_sql(value):
     """PostgreSQL rewrites the expressions of a definition, and Quorate keeps their text."""
     if isinstance(value, dict):
         skipped = ("default", "sqltext", "expressions")
+        if VERSION < (2, 1):  # its own dialect lacks the first, and repeats `postgresql_include` as the second
+            skipped += ("postgresql_ops", "include_columns")
         kept = {key: without_sql(one) for key, one in sorted(value.items()) if key not in skipped}
         return {key: one for key, one in kept.items() if one}
     return list(map(without_sql, value)) if isinstance(value, list) else value

@@ -3,8 +3,9 @@
 import re
 from typing import Any, Final
 
-from sqlalchemy import types
+from sqlalchemy import Index, UniqueConstraint, types
 from sqlalchemy.dialects import postgresql
+from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
@@ -121,6 +122,12 @@ def foreign_keys(table: TableDefinition) -> list[dict[str, Any]]:
     ]
 
 
+def _known(kind: type, options: dict[str, Any]) -> dict[str, Any]:
+    """Leave out the options that the installed SQLAlchemy would refuse."""
+    accepted = dict[type, Any](PGDialect.construct_arguments or ()).get(kind, ())
+    return {name: value for name, value in options.items() if name.removeprefix("postgresql_") in accepted}
+
+
 def unique_constraints(table: TableDefinition) -> list[dict[str, Any]]:
     """Describe the unique constraints."""
     found = []
@@ -130,7 +137,7 @@ def unique_constraints(table: TableDefinition) -> list[dict[str, Any]]:
             "postgresql_include": list(index.include),
             "postgresql_nulls_not_distinct": not index.are_nulls_distinct,
         }
-        found.append(common | {"column_names": list(one.columns), "dialect_options": options})
+        found.append(common | {"column_names": list(one.columns), "dialect_options": _known(UniqueConstraint, options)})
     return found
 
 
@@ -157,6 +164,7 @@ def _index(index: IndexDefinition) -> dict[str, Any]:
         postgresql_ops={text: part.operator_class for text, part in parts.items() if part.operator_class},
         postgresql_nulls_not_distinct=not index.are_nulls_distinct,
     )
+    options = _known(Index, options)
     return {
         "name": index.name,
         "unique": index.is_unique,
