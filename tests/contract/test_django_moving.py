@@ -80,7 +80,7 @@ def test_check_lists_what_is_not_supported(project):
         "Guest.*sv-x-icu",
         "days.*daterange",
         "extras.*hstore",
-        "py:16.*CAST",
+        "py:16.*money",
         "py:17.*vendor",
         "0001.*stored",
         "0001.*postgis",

@@ -13,5 +13,5 @@ class Guest(models.Model):
 
 def report(cursor):
     cursor.execute("SELECT date_trunc('day', at), price * %s FROM shop_order WHERE id = %s", [2, 1])
-    cursor.execute("SELECT at::date FROM shop_order")
+    cursor.execute("SELECT price::money FROM shop_order")
     return cursor.db.vendor == "postgresql"

@@ -25,7 +25,7 @@ class Answers(Migrating):
         with connection.execute_wrapper(lambda run, text, *rest: run(f"{text} /* why? */", *rest)):
             self.assertEqual(items.filter(data__has_key="a?", data__b=1).count(), 1)
         self.assertEqual(connection.vendor, "sqlite")
-        self.assertRaisesMessage(DatabaseError, "CAST", sql, "SELECT 1::text")
+        assert sql("SELECT 1::text") == [("1",)]
         self.assertRaisesMessage(DatabaseError, "jsonb_exists", sql, "SELECT data ? %s FROM shop_item", "b")
 
     def test_raw_statements_take_values_as_psycopg_does(self):
