@@ -107,6 +107,14 @@ def test_a_repaired_row_is_not_confused_with_an_old_orphan_of_the_same_value(sql
     assert sql.execute("DELETE FROM notes RETURNING n").fetchall() == [(404,), (1,)]
 
 
+def test_a_cascade_within_one_table_repairs_an_orphan(sql):
+    sql.execute("INSERT INTO notes (n) VALUES (404), (405)")
+    sql.execute("ALTER TABLE notes ADD FOREIGN KEY (n) REFERENCES notes ON DELETE CASCADE INITIALLY DEFERRED NOT VALID")
+    sql.execute("BEGIN; ALTER TABLE t ADD x int; UPDATE notes SET n = 0 WHERE id = 1; DELETE FROM notes WHERE id = 1")
+    sql.execute("COMMIT")
+    assert sql.execute("DELETE FROM notes RETURNING n").fetchall() == [(405,)]
+
+
 @pytest.mark.parametrize("before", ["BEGIN", "BEGIN; CREATE TABLE other (n int)"])
 def test_an_upgrade_keeps_out_a_writer_that_locks_the_database(site, before):
     sql = typed(site)

@@ -28,6 +28,11 @@ def test_each_conflict_clause_locks_its_row(site):
     assert free_rows(site) == [3]
 
 
+def test_the_table_of_an_upsert_may_be_named_excluded(site):
+    site.plain.executescript("CREATE TABLE excluded (name UNIQUE, n); INSERT INTO excluded VALUES ('a', 0)")
+    assert site.column("INSERT INTO excluded VALUES ('a', 1) ON CONFLICT DO UPDATE SET n = 2 RETURNING n") == [2]
+
+
 def test_an_upsert_with_parameters_waits_for_the_removal_of_another_duplicate(site):
     other = site.begin()
     other.execute("DELETE FROM t WHERE id = 1")

@@ -205,6 +205,9 @@ class Comparison:
             return OTHER_WAITER
         if is_stale and (text, ours, theirs) == ("COMMIT", None, ORPHAN):
             return NEW_PARENT if by_others("INSERT INTO parents", committed) else None
+        # In PostgreSQL, a row that waits to be refused already has its other keys, and can be in a deadlock by those.
+        if (ours, theirs) == (WAITS, DUPLICATE) and DEADLOCK in self.theirs[self.at].outcomes.values():
+            return OTHER_ERROR if finally_ours in (FAILURE, DUPLICATE) else None
         shares_key = "FOR KEY SHARE" in text or table_of(text) in CHILDREN or text == "COMMIT"
         if is_stale and shares_key and theirs == FAILURE and by_others(LOCKS_KEY, committed):
             return KEPT_KEY

@@ -403,12 +403,12 @@ class Driver:
         self.space.check_schema()
         if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
             self.space.note_definition()
-        run = partial(self._run_unlogged, statement, text)
+        write = partial(self._run_unlogged, statement, text)
         if kind is StatementKind.WRITE and tx is not None:
-            return write_checked(tx, text, run, items, is_plain=is_plain)
+            return write_checked(tx, text, write, items, is_plain=is_plain)
         if kind is StatementKind.WRITE and len(items) == 1 and self.space.file.has_library:
-            return Orphans(self.space).checked(partial(run, items), bool)
-        outcome = run(items)
+            return Orphans(self.space).checked(partial(write, items), bool)
+        outcome = write(items)
         if tx is not None and statement.verb == "drop" and self.space.counts_violations:
             tx.needs_full_check = True
         return outcome

@@ -186,7 +186,7 @@ class Planner:
         if marks := _parameters(tokens.text(end)):
             plan.displacing_text += f" RETURNING 0 IN ({', '.join(marks)})"
         if tokens[end] == "on":
-            rewrite_upsert(tokens, table, place, self.keys.key_columns(engine, table), plan.targets)
+            rewrite_upsert(tokens, table, self.keys.key_columns(engine, table), plan.targets)
         return table
 
     def _searches_one_key(self, engine: apsw.Connection, table: TableFacts, text: str, parameters: Any) -> bool:

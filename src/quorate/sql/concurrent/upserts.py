@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import apsw
 
 from quorate.sql.concurrent.locking_clauses import LOCK, Target
-from quorate.sqlcore import ColumnFacts, Schema, TableFacts, Tokens, folded, messages, quoted
+from quorate.sqlcore import ColumnFacts, Schema, TableFacts, Tokens, folded, messages
 
 _AFTER_ACTION: Final = ("on", "returning", ";")
 
@@ -40,12 +40,9 @@ def _assigned_names(tokens: Tokens, update: _Update) -> Iterator[str]:
             yield tokens.name(place + 1)
 
 
-def rewrite_upsert(
-    tokens: Tokens, table: TableFacts, name_place: int, key_columns: list[ColumnFacts], targets: list[Target]
-) -> None:
+def rewrite_upsert(tokens: Tokens, table: TableFacts, key_columns: list[ColumnFacts], targets: list[Target]) -> None:
     """Edit each DO UPDATE of an INSERT, and add its target."""
-    alias = tokens.name(name_place + 2) if tokens[name_place + 1] == "as" else table.name
-    identity = ", ".join(f"{quoted(alias)}.{name}" for name in table.identity)
+    identity = ", ".join(table.identity)
     key_names = {folded(column.name) for column in key_columns}
     for update in _updates(tokens):
         call = f"{LOCK}({len(targets)}, {identity})"

@@ -171,7 +171,14 @@ class LockingStatement:
         """Do not wait with the keys of earlier runs. A statement that runs often keeps them, and so comes to an end."""
         self._run_count += 1
         if 1 < self._run_count <= _RELEASING_RUN_COUNT and len(self._locks.trail) > self._trail_count:
-            self._locks.release(self._trail_count, self._kept | {key: 0 for keys in wanted.values() for key in keys})
+            needed = {key: 0 for keys in wanted.values() for key in keys}
+            # A referenced value may now be in another row, whose holder must still be able to add a child.
+            if any("\0\0" in key and key not in self._locks.held for key in needed):
+                needed = {key: 0 for key in needed if not self._has_referenced_value_alone(key)}
+            self._locks.release(self._trail_count, self._kept | needed)
+
+    def _has_referenced_value_alone(self, key: str) -> bool:
+        return messages.REFERENCES + "\0" in key and self._locks.held.get(key, 0) >= messages.LOCK
 
     def _missing(self, keys: messages.Keys) -> messages.Keys:
         """Return the keys that need a request, after their groups. Those tell of commits that locked whole tables."""
