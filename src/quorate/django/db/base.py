@@ -17,8 +17,7 @@ from quorate.django.db.creation import DatabaseCreation
 from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import Location, locate_database
 from quorate.kernel.errors import UsageError
-from quorate.sql import dbapi
-from quorate.sql._old_durations import refuse_upgraded
+from quorate.sql import _old_durations, dbapi
 from quorate.sqlcore import Tokens, quoted
 
 _TIMEOUT_S: Final = 30
@@ -59,10 +58,10 @@ class _OldCursor(Cursor):
         if verb == "CREATE":
             self._drop_survivor(Tokens(query))
         if verb in ("INSERT", "UPDATE", "DELETE"):
-            refuse_upgraded(self.connection, durations, remedy=_REMEDY, must_ask=True)
+            _old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY, must_ask=True)
         super().execute(query, params)
         if verb == "SELECT":
-            refuse_upgraded(self.connection, durations, remedy=_REMEDY)
+            _old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY)
         return self
 
     def _drop_survivor(self, definition: Tokens) -> None:

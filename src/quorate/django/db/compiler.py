@@ -16,7 +16,6 @@ from django.db.models.sql import compiler
 from quorate.django.db import expressions as trees
 from quorate.sql import _decimal_formulas as formulas
 from quorate.sql import _decimals
-from quorate.sql._decimal_formulas import Amount, Fragment
 
 _FROM_BELOW: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.GreaterThan, lookups.GreaterThanOrEqual)
 _FROM_ABOVE: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.LessThan, lookups.LessThanOrEqual)
@@ -28,7 +27,7 @@ _NOISE_PLACES: Final = 7
 class _Compiled(models.Expression):
     """Puts compiled SQL back into a tree."""
 
-    def __init__(self, fragment: Fragment) -> None:
+    def __init__(self, fragment: formulas.Fragment) -> None:
         super().__init__(output_field=models.FloatField())
         self.fragment = fragment
 
@@ -36,8 +35,8 @@ class _Compiled(models.Expression):
         return self.fragment.text, list(self.fragment.params)
 
 
-def _fragment(compiled: tuple[str, Any]) -> Fragment:
-    return Fragment(compiled[0], tuple(compiled[1]))
+def _fragment(compiled: tuple[str, Any]) -> formulas.Fragment:
+    return formulas.Fragment(compiled[0], tuple(compiled[1]))
 
 
 def _padded(places: int, value: Decimal | None, *_: object, is_declared: bool) -> Decimal | None:
@@ -81,16 +80,16 @@ class SQLCompiler(compiler.SQLCompiler):
                 continue
             if (places := trees.places_of(node)) is not None:
                 # The expressions of a union describe only its first query.
-                is_union = getattr(self.query, "inner_query", self.query).combinator
-                steps.insert(1, partial(_padded, places, is_declared=places > 0 and not is_union))
+                query: Any = getattr(self.query, "inner_query", self.query)
+                steps.insert(1, partial(_padded, places, is_declared=places > 0 and not query.combinator))
         return converters
 
-    def _amount(self, node: Any) -> Amount:
+    def _amount(self, node: Any) -> formulas.Amount:
         if type(node) is models.ExpressionWrapper:
             return self._amount(node.expression)
         if literal := trees.literal_of(node):
             # SQLite computes a repeated aggregate once, and finds an index, only if they have no parameters.
-            return Amount(Fragment(literal), Fragment(literal))
+            return formulas.Amount(formulas.Fragment(literal), formulas.Fragment(literal))
         if operation := trees.operation_of(node):
             left, right = self._operands(node)
             if self.query.alias_cols and formulas.are_too_large(left, right):
@@ -101,13 +100,13 @@ class SQLCompiler(compiler.SQLCompiler):
         if aggregate := trees.sum_in(node):
             return self._sum(node, aggregate)
         value = formulas.fill("({0})", _fragment(self.compile(node)))
-        return Amount(value, value, trees.may_be_endless(node))
+        return formulas.Amount(value, value, trees.may_be_endless(node))
 
-    def _operands(self, node: Any) -> list[Amount]:
+    def _operands(self, node: Any) -> list[formulas.Amount]:
         compile_one = self._argument if isinstance(node, models.Func) else self._amount
         return [compile_one(one) for one in node.get_source_expressions()]
 
-    def _argument(self, node: Any) -> Amount:
+    def _argument(self, node: Any) -> formulas.Amount:
         """Compile the argument of a function. As in `Func`, a subquery that cannot have rows is NULL."""
         try:
             return self._amount(node)
@@ -117,8 +116,8 @@ class SQLCompiler(compiler.SQLCompiler):
                 raise
             return self._amount(models.Value(value))
 
-    def _sum(self, node: Any, aggregate: Any) -> Amount:
-        def call(function: str, argument: Fragment) -> Fragment:
+    def _sum(self, node: Any, aggregate: Any) -> formulas.Amount:
+        def call(function: str, argument: formulas.Fragment) -> formulas.Fragment:
             changed = aggregate.copy()
             changed.function = function
             changed.source_expressions = [_Compiled(argument)]
@@ -132,7 +131,7 @@ class SQLCompiler(compiler.SQLCompiler):
         source = aggregate.source_expressions[0]
         amount = self._argument(source)
         in_python = call(f"quorate_decimal_{aggregate.name.lower()}", amount.value)
-        if formulas.are_too_large(whole := Amount(in_python, in_python, may_be_endless=True)):
+        if formulas.are_too_large(whole := formulas.Amount(in_python, in_python, may_be_endless=True)):
             return whole
         summands = formulas.Summands(
             amount,
@@ -143,7 +142,7 @@ class SQLCompiler(compiler.SQLCompiler):
         )
         return formulas.total(summands) if type(aggregate) is models.Sum else formulas.average(summands)
 
-    def _near(self, lookup: Any) -> Fragment | None:
+    def _near(self, lookup: Any) -> formulas.Fragment | None:
         """Return a condition that lets a comparison use an index of b6904740 or of Django's own backend."""
         node = lookup.lhs
         while type(node) is models.ExpressionWrapper:
@@ -157,19 +156,19 @@ class SQLCompiler(compiler.SQLCompiler):
             return None
         return formulas.near(
             _fragment(compiler.SQLCompiler(self.query, self.connection, self.using).compile(lookup.lhs)),
-            lowest=Fragment("%s", (min(bounds),)) if type(lookup) in _FROM_BELOW else None,
-            highest=Fragment("%s", (max(bounds),)) if type(lookup) in _FROM_ABOVE else None,
+            lowest=formulas.Fragment("%s", (min(bounds),)) if type(lookup) in _FROM_BELOW else None,
+            highest=formulas.Fragment("%s", (max(bounds),)) if type(lookup) in _FROM_ABOVE else None,
             addition_count=addition_count,
         )
 
 
 class _StoredValueCompiler(SQLCompiler):
-    def _amount(self, node: Any) -> Amount:
+    def _amount(self, node: Any) -> formulas.Amount:
         if operation := trees.operation_of(node):
             return formulas.call(operation, *self._operands(node))
         if type(node) is models.Value:  # as a parameter, so that the statement is prepared only once
             value = _fragment(self.compile(node))
-            return Amount(value, value)
+            return formulas.Amount(value, value)
         return super()._amount(node)
 
 

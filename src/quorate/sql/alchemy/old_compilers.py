@@ -110,8 +110,9 @@ def _places_of(node: Any) -> int | None:
     if sign := _SIGNS.get(getattr(node, "operator", None)):
         places: list[Any] = list(map(_places_of, node._flattened_operator_clauses))
         return None if None in places or sign == "/" else sum(places) if sign == "*" else max(places)
-    if places := list(map(_places_of, _alternatives(node))):
-        return None if None in places else max(places)
+    if alternatives := _alternatives(node):
+        counts: list[Any] = [_places_of(one) for one in alternatives]
+        return None if None in counts else int(max(counts))
     return 0 if isinstance(node.type, Integer) else getattr(node.type, "scale", None)
 
 
