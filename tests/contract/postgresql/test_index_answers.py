@@ -117,6 +117,20 @@ def test_an_upsert_finds_its_row_by_any_unique_index(indexed, peer, index, targe
     assert answers(indexed, statements) == answers(peer, statements)
 
 
+def test_a_whole_float_stays_a_float_in_rows_that_are_not_read_from_the_table(plain, peer):
+    result = "RETURNING *, coalesce(w, 2), least(w, 2), coalesce(w, 2) / 2, coalesce(n, 2), coalesce(w, 2)::text"
+    statements = [
+        "CREATE TABLE f (w float8, id serial PRIMARY KEY, n numeric(5, 2))",
+        "CREATE INDEX ON f (coalesce(w, 2))",
+        f"INSERT INTO f VALUES (1, 1, 1) {result}",
+        f"UPDATE f SET w = 3 {result}, (SELECT w FROM f)",
+        f"INSERT INTO f VALUES (5, 1) ON CONFLICT (id) DO UPDATE SET n = coalesce(excluded.w, 0) / f.w {result}",
+        "SELECT coalesce(w, 2) FROM f WHERE coalesce(w, 2) > 0",
+        f"DELETE FROM f {result}",
+    ]
+    assert answers(plain, statements) == answers(peer, statements)
+
+
 def test_an_index_on_an_expression_does_not_separate_it_from_its_group(plain, indexed):
     text = "SELECT data ->> ? = '[1]' FROM doc WHERE id = 1 GROUP BY data ->> ?"
     assert [one.execute(text, ["k", "k"]).fetchall() for one in (plain, indexed)] == [[(True,)]] * 2

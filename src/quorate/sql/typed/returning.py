@@ -11,9 +11,9 @@ from typing import NamedTuple
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
-from quorate.sql.typed.operands import Value
+from quorate.sql.typed.operands import Value, column_value
 from quorate.sql.typed.queries import compile_items
-from quorate.sql.typed.relations import Effects
+from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOTED_VALUE, RESULT
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
@@ -47,7 +47,7 @@ def compile_returning(change: nodes.Change, scope: Scope, effects: Effects, comm
     table = target.relation
     assert table is not None, "a write has a table"
     # Here SQLite knows the table only by its own name.
-    changed = Source.of(table, target.name, table.name)
+    changed = Source(target.name, [_changed_value(one, table) for one in table.columns.values()], table, table.name)
     seen_count = len(scope.unit.tables)
     columns = _of_changed_table(change, Scope(scope.unit, scope.outer, [changed]))
     if columns is None or effects.stale_in_returning:
@@ -58,6 +58,14 @@ def compile_returning(change: nodes.Change, scope: Scope, effects: Effects, comm
     if table in scope.unit.tables[seen_count:]:
         raise reads_changed_table()
     return Returning(columns, " RETURNING " + ", ".join(f"{one.sql} AS {quoted(one.name)}" for one in columns))
+
+
+def _changed_value(column: TypedColumn, table: Relation) -> Value:
+    value = column_value(column, table.name)
+    if column.type.name in ("float4", "float8"):
+        # SQLite stores 1.0 as 1, and in RETURNING it does not always convert that back.
+        return value.renamed(f"iif(typeof({value.sql}) IN ('integer', 'real'), CAST({value.sql} AS REAL), {value.sql})")
+    return value
 
 
 def _of_changed_table(change: nodes.Change, scope: Scope) -> list[Value] | None:
