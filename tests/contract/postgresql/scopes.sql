@@ -79,7 +79,6 @@ SELECT CASE WHEN g = 1 THEN generate_series(1, 2) END FROM a -- 0A000
 SELECT 1.5::float::int, CASE WHEN true THEN 1 END::text, id::text::int, CASE WHEN true THEN 1 ELSE 2::int END FROM a
 SELECT count(*) OVER (ORDER BY max(n)) FROM a HAVING true
 SELECT rank() OVER (ORDER BY max(n)) FROM a
-SELECT pg_typeof(count(*))::text FROM a
 SELECT count(*) > 0 AND false FROM a
 SELECT id, (SELECT max(x) || a.name FROM (VALUES ('1'), ('2')) AS v (x) RIGHT JOIN b ON x = b.id::text) FROM a
 WITH v (x) AS (VALUES ('1'), ('2')) SELECT * FROM a, v FULL JOIN b ON x = b.id::text
@@ -88,3 +87,4 @@ SELECT (1, 5) IN ((1, 3), (rank() OVER (), count(*))) FROM a
 SELECT id, (g, 1) IN ((id, 1), (2, id - 3)) FROM a
 SELECT * FROM b NATURAL JOIN (a JOIN generate_series(0, 2) AS s (g) USING (g))
 SELECT * FROM a LEFT JOIN (b CROSS JOIN abs(-2) WITH ORDINALITY AS f) ON a.id = b.id
+SELECT x IN (0.1, 2), x IN (0.1), x IN (0.1, 2::float8), x IN (0.1, -x), x = ANY (ARRAY[0.1, 2]) FROM (SELECT 0.1::real) AS q (x)

@@ -10,7 +10,7 @@ from quorate.sql.typed.calls import aggregated, applied, compile_call, set_colum
 from quorate.sql.typed.enum_casts import with_checked_labels
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.nodes import Operation, Term
-from quorate.sql.typed.operands import Value, coerced, comparable, unified
+from quorate.sql.typed.operands import Value, coerced, common_name, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
@@ -300,10 +300,23 @@ def _comparison(term: Operation, scope: Scope) -> Value:
     return Value(f"({f' {operator} '.join(map(_row, _compared([left, others], term.name)))})", BOOL)
 
 
-def _membership(term: Operation, scope: Scope) -> Value:
-    first, *others = _compared([_fields(one, scope) for one in term.operands], "=")
-    if len(first) > 1:
-        scope.move_into_subquery(term.operands[1:])
+def _in_list(term: Operation, scope: Scope) -> Value:
+    """Compile IN. PostgreSQL compares a real with one number as a double, but rounds a list of numbers to reals."""
+    left, *items = term.operands
+    rows = [_fields(one, scope) for one in term.operands]
+    if nodes.fields_of(left) == [left] and rows[0][0].type.name == "float4":
+        levels = [scope.unit.facts.column_levels(one, scope.level) for one in items]
+        numbers = [row for row, used in zip(rows[1:], levels, strict=True) if scope.level not in used]
+        if len(numbers) > 1 and common_name("float4", *(row[0].type.name for row in numbers)) == "float4":
+            for row in numbers:
+                row[0] = coerced(row[0], rows[0][0].type)
+    if len(rows[0]) > 1:
+        scope.move_into_subquery(items)
+    return _membership(rows)
+
+
+def _membership(rows: list[list[Value]]) -> Value:
+    first, *others = _compared(rows, "=")
     items = ", ".join(map(_row, others))
     return Value(
         f"({_row(first)} IN ({f'SELECT * FROM (VALUES {items})' if len(first) > 1 and items else items}))", BOOL
@@ -328,7 +341,7 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
     is_membership = term.is_membership
     if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
-        found = _membership(Operation("in", [term.left, *items]), scope)
+        found = _membership([_fields(one, scope) for one in (term.left, *items)])
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
         rows = scope.rows(term.right.query).kept(scope.unit)
@@ -348,13 +361,13 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
     else:
         scope.move_into_subquery(term.left)
-        items = [_test_of_each(term.operator, left, rows.columns)]
+        tests = [_test_of_each(term.operator, left, rows.columns)]
         if scope.unit.facts.has(term.left, Role.VOLATILE):
-            items += scope.row_columns()
+            tests += scope.row_columns()
         decisive = 0 if term.is_all else 1
         weight = f"max(coalesce(2 * (_0 = {decisive}), 1))"
         outcome = f"CASE {weight} WHEN 2 THEN {decisive} WHEN 1 THEN NULL ELSE {1 - decisive} END"
-        sql = f"(SELECT {outcome} FROM ({rows.text(items)}))"
+        sql = f"(SELECT {outcome} FROM ({rows.text(tests)}))"
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
 
 
@@ -393,7 +406,7 @@ def _operation(term: Operation, scope: Scope) -> Value:
     if name == "not":
         return Value(f"(NOT {_truth(operands[0], scope).sql})", BOOL)
     if name in ("in", "array"):
-        return _membership(term, scope) if name == "in" else _array(operands, scope)
+        return _in_list(term, scope) if name == "in" else _array(operands, scope)
     if name == "&&" and (overlap := overlap_of(operands)):
         return scope.value(overlap)
     if name in ("row", "default"):
