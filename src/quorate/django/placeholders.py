@@ -14,7 +14,7 @@ from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 from quorate.sql import _typed, dbapi
-from quorate.sqlcore import COMMENT_KINDS, POSTGRESQL, SqlToken, lex
+from quorate.sqlcore import POSTGRESQL, SqlToken, lex
 from quorate.sqlvalues import form_of, library, sql_error
 
 # psycopg refuses any other percent sign. Here it stands for itself.
@@ -148,7 +148,7 @@ class _Clauses:
 
     def use_inside(self, token: SqlToken) -> _Use:
         """Return the use of a placeholder that is a part of the next token."""
-        if token.kind in COMMENT_KINDS:
+        if token.is_comment:
             return _Use.IN_COMMENT
         if token.kind in ("word", "number", "parameter"):
             return _Use.SYNTAX

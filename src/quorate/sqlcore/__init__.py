@@ -31,16 +31,12 @@ from quorate.sqlcore.layout import (
     tag_at,
 )
 from quorate.sqlcore.lexer import (
-    COMMENT_KINDS,
     POSTGRESQL,
     SQLITE,
     TYPED_SOURCE,
     LexicalRules,
     SqlToken,
-    is_simple,
     lex,
-    opening_of,
-    string_parts,
 )
 from quorate.sqlcore.listing import database_sizes
 from quorate.sqlcore.row_log import (

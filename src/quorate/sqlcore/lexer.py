@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 TokenKind = Literal["word", "name", "string", "number", "parameter", "symbol", "comment", "open_comment", "open_quote"]
 """A word is a keyword or a bare name, and a name is in quotes. An open token reaches to the end of the text."""
 
-COMMENT_KINDS: Final = ("comment", "open_comment")
+_COMMENT_KINDS: Final = ("comment", "open_comment")
 
 # SQLite takes a byte order mark for white space; `cat` leaves one between two scripts.
 _SPACE: Final = r"[\s\ufeff]*+"
@@ -67,7 +67,6 @@ _OF_SOURCES: Final = re.compile(
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _PART: Final = re.compile(rf"({_STRING})(?:{_GAP})?")
 _ESCAPED_PART: Final = re.compile(rf"({_ESCAPED_STRING})(?:{_GAP})?", re.DOTALL)
-_NOT_SIMPLE: Final = ("'", "$", "`", '&"', "--", "/*", ";")
 
 
 class LexicalRules(NamedTuple):
@@ -93,6 +92,27 @@ class SqlToken(NamedTuple):
     start: int
     end: int
 
+    @property
+    def is_comment(self) -> bool:
+        """Whether it is a comment, closed or not."""
+        return self.kind in _COMMENT_KINDS
+
+    @property
+    def opening(self) -> str:
+        """What a token in quotes begins with, such as `'`, `E'` or `$tag$`."""
+        text = self.text
+        if text[0] == "$":
+            return text[: text.index("$", 1) + 1]
+        return next(text[: at + 1] for at, character in enumerate(text) if character in "'\"`[")
+
+    def string_parts(self) -> Iterator[str]:
+        """Yield what stands between each pair of single quotes of a string of PostgreSQL, with its escapes."""
+        match = _ESCAPED_PART.match if self.text[0] in "eE" else _PART.match
+        offset = self.text.index("'")
+        while found := match(self.text, offset):
+            yield found[1][1:-1]
+            offset = found.end()
+
 
 def lex(text: str, rules: LexicalRules, start: int = 0, *, with_comments: bool = False) -> Iterator[SqlToken]:
     """Yield the tokens from an offset on."""
@@ -104,7 +124,7 @@ def lex(text: str, rules: LexicalRules, start: int = 0, *, with_comments: bool =
         if kind == "nested":
             end, depth = nested_comment_end(text, end, depth=1)
             kind = "open_comment" if depth else "comment"
-        if with_comments or kind not in COMMENT_KINDS:
+        if with_comments or kind not in _COMMENT_KINDS:
             yield new(SqlToken, (kind, text[start:end], start, end))
 
 
@@ -115,24 +135,3 @@ def nested_comment_end(text: str, start: int, *, depth: int) -> tuple[int, int]:
         if depth == 0:
             return mark.end(), 0
     return len(text), depth
-
-
-def opening_of(quote: str) -> str:
-    """Return what a token in quotes begins with, such as `'`, `E'` or `$tag$`."""
-    if quote[0] == "$":
-        return quote[: quote.index("$", 1) + 1]
-    return next(quote[: at + 1] for at, character in enumerate(quote) if character in "'\"`[")
-
-
-def string_parts(string: str) -> Iterator[str]:
-    """Yield what stands between each pair of single quotes of a string of PostgreSQL, with its escapes."""
-    match = _ESCAPED_PART.match if string[0] in "eE" else _PART.match
-    offset = string.index("'")
-    while found := match(string, offset):
-        yield found[1][1:-1]
-        offset = found.end()
-
-
-def is_simple(text: str) -> bool:
-    """Return True only for one statement without comments, strings or open quotes. It is much faster than `lex`."""
-    return text.count('"') % 2 == 0 and not any(mark in text for mark in _NOT_SIMPLE)

@@ -4,14 +4,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorate.sqlcore.lexer import (
-    COMMENT_KINDS,
     POSTGRESQL,
     SQLITE,
     LexicalRules,
     SqlToken,
     lex,
     nested_comment_end,
-    opening_of,
 )
 
 _BEFORE_OBJECT: Final = frozenset(["explain", "query", "plan", "create", "or", "replace", "temp", "temporary"])
@@ -92,19 +90,19 @@ class _Pieces:
         for token in lex(text, self._rules, start, with_comments=True):
             if token.end == len(text):
                 self._note_opening(token, previous)
-            if token.kind not in COMMENT_KINDS:
+            if not token.is_comment:
                 previous = token.text
                 if self._ends.is_end(token):
                     yield token.end - shift
 
     def _note_opening(self, last: SqlToken, previous: str) -> None:
         if last.kind == "open_quote":
-            self._opening = opening_of(last.text)
+            self._opening = last.opening
         elif last.kind == "open_comment" and self._rules is POSTGRESQL:
             _, self._comment_depth = nested_comment_end(last.text, 0, depth=0)
         elif last.kind == "comment" and previous.startswith(("e'", "E'")):
             self._opening = "E''--"  # the next line may continue that string, with its escapes
-        elif last.kind in COMMENT_KINDS:
+        elif last.is_comment:
             self._opening = last.text[:2]
 
 

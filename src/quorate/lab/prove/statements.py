@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorate.lab.prove.orders import Access
-from quorate.sqlcore import COMMENT_KINDS, SQLITE, LexicalRules, lex
+from quorate.sqlcore import SQLITE, LexicalRules, lex
 
 # Every statement reads this, so one whose tables are not known writes it.
 ALL_TABLES: Final = "all tables"
@@ -27,7 +27,7 @@ def _without_comments(sql: str, rules: LexicalRules) -> str:
     pieces = []
     copied = 0
     for token in lex(sql, rules, with_comments=True):
-        if token.kind in COMMENT_KINDS:
+        if token.is_comment:
             pieces.append(sql[copied : token.start])
             copied = token.end
     return " ".join([*pieces, sql[copied:]])

@@ -8,8 +8,6 @@ server stores their values under other names, and the simulator enforces them.
 import re
 from typing import Final
 
-from quorate.sqlcore import POSTGRESQL, SqlToken, lex, opening_of
-
 STATE_FILE: Final = "quorate_state"
 TIMEOUTS: Final = ("statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout")
 # The code of the notice with which `pg_sleep` reports its seconds. It then sleeps until it is cancelled.
@@ -79,40 +77,37 @@ REPLACE_UUIDS: Final = """DO $$DECLARE name text; BEGIN
     END LOOP;
 END$$"""
 
-_CLOCKS: Final = ("current_timestamp", "current_time", "current_date", "localtimestamp", "localtime")
-_BEFORE_SETTING: Final = ("; set", "; set local", "; set session", "; show", "; reset")
-_BEFORE_QUOTED_SETTING: Final = (" set_config (", " current_setting (")
+_TOKENS: Final = re.compile(
+    rb"""
+      (?P<setting> (?: (?:^|;) \s* (?: SET (?:\s+ (?:LOCAL|SESSION))? | SHOW | RESET ) \s+
+                     | \b (?:set_config|current_setting) \s* \( \s* (?=') ) )
+      (?P<timeout> (?P<quote>'?) (?:%b) (?P=quote) )
+    | (?: (?P<code> \b (?:AS|DO) \s* ) | (?<!\w) ) (?P<tag> \$ (?:[a-z_]\w*)? \$ ) (?P<body> .*? )
+      (?P<end> (?P=tag) | \Z )
+    | \b E' (?: [^'\\] | \\. | '' )* ' | ' [^']* ' | " [^"]* " | -- [^\n]* | /\* .*? (?: \*/ | \Z )
+    | (?: \b AS \s+ | \. ) [a-z_]\w* (?![\w'])
+    | \b (?P<clock> current_timestamp | current_time | current_date | localtimestamp | localtime ) \b
+      (?P<call> \s* \( )?
+    """
+    % "|".join(TIMEOUTS).encode(),
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
 _UNITS_S: Final = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "min": 60, "h": 3_600, "d": 86_400}
 
 
 def rewritten(sql: bytes) -> bytes:
     """Return statements with the substitutes for clocks and timeouts. Literals and comments stay as they are."""
-    return _rewritten(sql.decode("latin-1")).encode("latin-1")
+    return _TOKENS.sub(_substitute, sql)
 
 
-def _rewritten(sql: str) -> str:
-    tokens = list(lex(sql, POSTGRESQL))
-    words = ["", "", ";", *(token.text.lower() for token in tokens), ""]
-    pieces = []
-    copied = 0
-    for place, token in enumerate(tokens):
-        pieces += [sql[copied : token.start], _substitute(token, words[place : place + 3], words[place + 4])]
-        copied = token.end
-    return "".join(pieces) + sql[copied:]
-
-
-def _substitute(token: SqlToken, before: list[str], following: str) -> str:
-    word = token.text.lower()
-    if word in _CLOCKS and before[-1] not in ("as", "."):
-        return f'"{word}"' if following == "(" else f'"{word}"()'
-    if word in TIMEOUTS and " ".join(before).endswith(_BEFORE_SETTING):
-        return f"quorate.{token.text}"
-    if word[0] == "'" and word[1:-1] in TIMEOUTS and " ".join(before).endswith(_BEFORE_QUOTED_SETTING):
-        return f"'quorate.{token.text[1:]}"
-    if token.kind == "string" and word[0] == "$" and before[-1] in ("as", "do"):
-        tag = opening_of(token.text)
-        return tag + _rewritten(token.text[len(tag) : -len(tag)]) + tag
-    return token.text
+def _substitute(token: re.Match[bytes]) -> bytes:
+    if token["clock"]:
+        return b'"%b"%b' % (token["clock"].lower(), token["call"] or b"()")
+    if token["timeout"]:
+        return token["setting"] + token["quote"] + b"quorate." + token["timeout"].removeprefix(b"'")
+    if token["code"]:
+        return token["code"] + token["tag"] + rewritten(token["body"]) + token["end"]
+    return token[0]
 
 
 def seconds_of(setting: str) -> float | None:

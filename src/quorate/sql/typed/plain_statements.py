@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from quorate.sql.typed.quotes import value_of, with_code_points
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import POSTGRESQL, SqlToken, StatementEnds, folded, is_simple, lex, opening_of, quoted
+from quorate.sqlcore import POSTGRESQL, SqlToken, StatementEnds, folded, lex, quoted
 from quorate.sqlvalues import sql_error
 
 _KEPT_LENGTH_MAX: Final = 16_384
@@ -29,8 +29,13 @@ def plain_statements(text: str) -> tuple[PlainStatement, ...]:
     return _read_once(text) if len(text) <= _KEPT_LENGTH_MAX else _read(text)
 
 
+def _is_plain(text: str) -> bool:
+    """Return True only if the lexer would find nothing to split, respell or refuse. This is much faster."""
+    return text.count('"') % 2 == 0 and not any(mark in text for mark in ("'", "$", "`", '&"', "--", "/*", ";"))
+
+
 def _read(text: str) -> tuple[PlainStatement, ...]:
-    texts = [text] if is_simple(text) else _respelled(text)
+    texts = [text] if _is_plain(text) else _respelled(text)
     starts = ((plain, next(lex(plain, POSTGRESQL), None)) for plain in texts)
     return tuple(PlainStatement(plain[first.start :], folded(first.text)) for plain, first in starts if first)
 
@@ -68,8 +73,8 @@ def _is_ordinary(quote: str) -> bool:
 
 def _plain_quote(text: str, token: SqlToken) -> tuple[str, int]:
     """Return the plain spelling of a string or name, and the offset after what that replaces."""
-    opening = opening_of(token.text).lower()
-    value = value_of(token.text)
+    opening = token.opening.lower()
+    value = value_of(token)
     end = token.end
     if opening == "b'":
         raise unsupported("a bit string", "use an integer or bytea")
@@ -89,4 +94,4 @@ def _escape_after(text: str, offset: int) -> tuple[str, int]:
     escape = next(following, None)
     if escape is None or escape.kind != "string":
         raise sql_error("42601", "UESCAPE must be followed by a string")
-    return value_of(escape.text), escape.end
+    return value_of(escape), escape.end

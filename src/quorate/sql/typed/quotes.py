@@ -5,7 +5,7 @@ import string
 import sys
 from typing import Final
 
-from quorate.sqlcore import opening_of, string_parts
+from quorate.sqlcore import SqlToken
 from quorate.sqlvalues import sql_error
 
 _ESCAPE: Final = re.compile(
@@ -15,17 +15,18 @@ _CODE: Final = re.compile(r"[0-9a-fA-F]{4}|\+[0-9a-fA-F]{6}")
 _CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
 
-def value_of(quote: str) -> str:
+def value_of(token: SqlToken) -> str:
     """Return the text of a string or a quoted name. One that begins with U& also needs `with_code_points`."""
-    opening = opening_of(quote)
+    quote = token.text
+    opening = token.opening
     mark = opening[-1]
     if mark == "$":
         return quote[len(opening) : -len(opening)]
     if mark != "'":
         return quote[len(opening) : -1].replace(mark * 2, mark)
     if opening not in ("e'", "E'"):
-        return "".join(part.replace("''", "'") for part in string_parts(quote))
-    data = b"".join(_ESCAPE.sub(_unescaped, part.encode()) for part in string_parts(quote))
+        return "".join(part.replace("''", "'") for part in token.string_parts())
+    data = b"".join(_ESCAPE.sub(_unescaped, part.encode()) for part in token.string_parts())
     try:
         return data.replace(b"\0", b"\xff").decode()
     except UnicodeDecodeError:

@@ -165,7 +165,8 @@ class Reader:
         """Read a literal in quotes."""
         if not self.is_string:
             raise self.error("a text in quotes")
-        return value_of(self.next())
+        self.place += 1
+        return value_of(self._found[self.place - 1])
 
     def integer(self) -> int:
         """Read a whole number."""
