@@ -26,7 +26,7 @@ class Answers(Migrating):
             self.assertEqual(items.filter(data__has_key="a?", data__b=1).count(), 1)
         self.assertEqual(connection.vendor, "sqlite")
         assert sql("SELECT 1::text") == [("1",)]
-        self.assertRaisesMessage(DatabaseError, "jsonb_exists", sql, "SELECT data ? %s FROM shop_item", "b")
+        self.assertEqual(sql("SELECT data ? %s FROM shop_item", "b"), [(True,)])
 
     def test_raw_statements_take_values_as_psycopg_does(self):
         items = self.create(name=models.TextField())
