@@ -39,6 +39,8 @@ async def a_row_that_no_longer_matches_has_no_effect(stage, one, other):
     await one("BEGIN; UPDATE t SET n = 0 WHERE id = 4")
     await other("UPDATE t SET n = 0 WHERE id = 2")
     await one("UPDATE t SET n = 1 WHERE n IN (7, 8) AND pg_try_advisory_xact_lock(id)")
+    await other("INSERT INTO t (id) VALUES (9)")
+    await one("INSERT INTO t (id) VALUES (9) ON CONFLICT DO NOTHING RETURNING pg_advisory_lock(1)")
     assert await other(BUSY_KEYS) == [3]
 
 

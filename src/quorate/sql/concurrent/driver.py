@@ -381,7 +381,7 @@ class Driver:
         tx, text = self.tx, statement.text
         is_narrow = is_plain and kind is not StatementKind.OTHER
         if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not tx.writes_pages:
-            if statement.has_effects and (statement.verb != "insert" or statement.reads_content):
+            if statement.has_effects:
                 # A first run on an older version would have its effects for rows that no longer match.
                 self.space.finish_queries()
                 tx.show_current()

@@ -74,7 +74,7 @@ class Statement:
         self.reads_content = bool(_CONTENT_PRAGMAS.fullmatch(self.pragma) if self.pragma else _NAMES_TABLE.search(sql))
         # For the driver of the connection, if it has one.
         self.kind: object = None
-        # Whether it calls a function whose effect no rollback takes back, such as `nextval`.
+        # Whether the rows that it reads decide effects which no rollback takes back, such as those of `nextval`.
         self.has_effects = False
         self.steps: Steps | None = None
         self.is_prepared = False

@@ -96,5 +96,13 @@ def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
         columns,
         list(map(int, pieces[1::2])),
         unit.pinned,
-        has_effects=Role.EFFECT in unit.facts.roles,
+        has_effects=_has_effects(unit),
     )
+
+
+def _has_effects(unit: Unit) -> bool:
+    """See `Statement`. An INSERT that reads nothing has the same effects on every version."""
+    tree = unit.tree
+    if isinstance(tree, nodes.Change) and tree.verb == "insert" and not tree.conflicts and len(unit.tables) == 1:
+        return False
+    return Role.EFFECT in unit.facts.roles
