@@ -1,17 +1,53 @@
 """Worker threads that all nodes of a process share, so that their number does not grow with groups and stores."""
 
+import functools
 import os
+import queue
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from typing import Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from quorate.kernel.errors import ConfigError
-from quorate.shutdown import SerialExecutor
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+class _SerialExecutor(Executor):
+    """Runs its work in order, in one daemon thread. Raises RuntimeError if that cannot be started.
+
+    Unlike a `ThreadPoolExecutor`, it still works after the main thread has returned; see `quorate.shutdown`.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._calls: queue.SimpleQueue[tuple[Future[Any], Callable[[], object]] | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while call := self._calls.get():
+            future, work = call
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(work())
+                except BaseException as error:  # noqa: BLE001
+                    future.set_exception(error)
+            del call, future, work  # they may hold a whole checkpoint
+
+    def submit(self, work: Callable[P, T], /, *args: P.args, **options: P.kwargs) -> Future[T]:
+        """Run a function after those that were submitted earlier."""
+        if not self._thread.is_alive():
+            raise RuntimeError("the thread has ended, or belongs to the parent process")
+        future: Future[T] = Future()
+        self._calls.put((future, functools.partial(work, *args, **options)))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
+        """Wait for all submitted work, and end the thread."""
+        self._calls.put(None)
+        self._thread.join()
 
 
 class Workers:
@@ -25,7 +61,7 @@ class Workers:
 
     def _forget(self) -> None:
         self._lock = threading.Lock()
-        self._user_counts: dict[SerialExecutor, int] = {}
+        self._user_counts: dict[_SerialExecutor, int] = {}
 
     def take(self) -> Executor:
         """Return an executor that runs all its work in one thread, in order. Shut it down after use.
@@ -36,7 +72,7 @@ class Workers:
         with self._lock:
             if len(self._user_counts) < self._count_max:
                 try:  # it starts now, so that a checkpoint cannot fail for lack of a thread
-                    self._user_counts[SerialExecutor(self._name)] = 0
+                    self._user_counts[_SerialExecutor(self._name)] = 0
                 except RuntimeError as cause:
                     if not self._user_counts:
                         raise no_thread(cause) from cause
@@ -44,7 +80,7 @@ class Workers:
             self._user_counts[thread] += 1
         return _Share(thread, self._release)
 
-    def _release(self, thread: SerialExecutor) -> None:
+    def _release(self, thread: _SerialExecutor) -> None:
         with self._lock:
             user_count = self._user_counts.pop(thread, 1) - 1
             if user_count:
@@ -63,7 +99,7 @@ def no_thread(cause: RuntimeError) -> ConfigError:
 class _Share(Executor):
     """The work of one user of a thread."""
 
-    def __init__(self, thread: SerialExecutor, release: Callable[[SerialExecutor], None]) -> None:
+    def __init__(self, thread: _SerialExecutor, release: Callable[[_SerialExecutor], None]) -> None:
         self._thread = thread
         self._release = release
         self._is_shut_down = False
