@@ -163,7 +163,7 @@ BUGS = {
         test_an_equal_decimal_waits_through_an_election,
     ),
     "a replay runs the triggers of terms": (Workspace.replay, "one.has_terms", "False", None),
-    "an update leaves old terms": (index_texts._term_statements, "{remove} EXCEPT {kept});", "", None),
+    "an update leaves old terms": (index_texts._term_statements, "{remove}; {add}", "{add}", None),
     "an alteration locks no table": (Editor.lock, "lock_for_definition(wanted)", "lock_for_definition({})", None),
 }
 
