@@ -23,6 +23,7 @@ SELECT name FROM item ORDER BY name COLLATE "C" DESC
 UPDATE item SET stock = 1 RETURNING (SELECT sum(stock) FROM item)
 UPDATE item SET stock = 1 FROM shelf s WHERE s.id = shelf RETURNING s.label
 INSERT INTO item VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = (SELECT -max(id) FROM item)
+INSERT INTO item VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET stock = (SELECT i.stock + count(*) FROM item i (k) GROUP BY k ORDER BY k LIMIT 1)
 SELECT upper(name) AS name FROM item ORDER BY name DESC NULLS LAST
 SELECT id FROM item ORDER BY price DESC, id
 SELECT id FROM item ORDER BY wide * 2, id

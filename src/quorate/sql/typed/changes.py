@@ -211,7 +211,7 @@ def _copies_for_conflicts(change: nodes.Change, effects: Effects) -> list[nodes.
     copies = []
     for name in effects.stale_in_conflicts:
         query = nodes.Query(nodes.Select([(nodes.Star(), "")], nodes.FromItem(name)))
-        copies.append(nodes.CommonTable(name, [], "materialized", query, may_recurse=False))
+        copies.append(nodes.CommonTable(name, [], "materialized", query, may_recurse=False, is_copy=True))
     return copies
 
 

@@ -42,7 +42,7 @@ def check_grouped(terms: object, keys: Sequence[nodes.Term], scope: Scope) -> No
 def _follows_from(grouped: set[Origin], column: Origin) -> bool:
     if column in grouped or column.place is None:
         return True
-    table = column.source.relation
+    table = column.source.original
     if table is None or not table.key:
         return False
     return all(Origin(column.source, list(table.columns).index(name)) in grouped for name in table.key)

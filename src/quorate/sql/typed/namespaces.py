@@ -33,6 +33,8 @@ class Source:
     def __init__(self, name: str, columns: list[Value], relation: Relation | None = None, qualifier: str = "") -> None:
         self.name, self.relation, self.qualifier = folded(name), relation, qualifier
         self.columns = columns
+        # The table whose rows it has. A copy of a table has its primary key, but not its rowid or its indexes.
+        self.original = relation
         # Whether an outer join can make its columns NULL, and whether they need its name before them.
         self.is_optional = self.needs_name = False
         # Its place among the sources of its query, and what FROM says about it.

@@ -202,6 +202,8 @@ class CommonTable:
     materialization: str
     query: Query
     may_recurse: bool
+    # Whether the compiler has added it, to stand for the stored table of the same name.
+    is_copy: bool = False
 
 
 @dataclass(slots=True)

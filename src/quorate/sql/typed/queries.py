@@ -66,6 +66,7 @@ def compile_common(
     if not tables:
         return "", outer
     scope, texts = outer.inner(), []
+    scope.copies = tuple(folded(one.name) for one in tables if one.is_copy)
     for table in tables:
         alias = scope.unit.new_alias()
 

@@ -156,6 +156,8 @@ class Scope:
     sources: list[Source] = field(default_factory=list)
     # For each table of WITH, the name that SQLite has for it, and its columns.
     common: dict[str, tuple[str, list[Value]]] = field(default_factory=dict)
+    # Those of them that stand for a stored table.
+    copies: tuple[str, ...] = ()
     windows: dict[str, nodes.Window] = field(default_factory=dict)
     has_aggregate: bool = False
     has_window: bool = False

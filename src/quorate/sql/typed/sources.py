@@ -60,7 +60,9 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
     else:
         text, source = _table(origin, origin.origin, scope, is_hidden=is_hidden)
     if origin.column_names:
+        original = source.original
         source = Source(source.name, with_names(source.columns, origin.column_names), source.relation, source.qualifier)
+        source.original = original
     source.item = origin
     scope.add(source)
     return text
@@ -96,7 +98,10 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     alias = item.alias or name
     for outer in () if item.schema else scope.chain():
         if folded(name) in outer.common:
-            return _derived(*outer.common[folded(name)], alias, scope, is_hidden=is_hidden)
+            text, source = _derived(*outer.common[folded(name)], alias, scope, is_hidden=is_hidden)
+            if folded(name) in outer.copies and scope.unit.relations is not None:
+                source.original = scope.unit.relations.relation(folded(name))
+            return text, source
     relation, text = stored_table(item, scope)
     if relation.query and (rows := _view_with_effects(item, relation, scope)):
         columns = with_names(rows.columns, [one.name for one in relation.columns.values()])
