@@ -59,7 +59,7 @@ def _assignments(rows, table):
 
 
 def _new_rows(scope, table, ids):
-    """Generate columns and rows. No two rows have the same id or code."""
+    """Generate columns and rows. Rarely, two rows have the same key, which even an upsert refuses."""
     dice = scope.dice
     names = [name for name in _free_columns(table) if dice.chance(0.8)]
     heading = sql("({})", listed(["id", "code", *names]))
@@ -74,6 +74,8 @@ def _new_rows(scope, table, ids):
         types = [table.columns[name] for name in names]
         values = [term(scope, datatype) if dice.chance(0.2) else stored_value(dice, datatype) for datatype in types]
         rows.append(sql("({})", listed([row_id, row_id, *values])))
+    if dice.chance(0.05):
+        rows.append(rows[0])
     return words(heading, "VALUES", some_of(rows))
 
 

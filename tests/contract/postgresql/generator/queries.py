@@ -154,7 +154,7 @@ def items(scope, columns):
 
 
 def _with_windows(scope, key):
-    """Let windows be about half of the operands."""
+    """Return a scope in which about half of the operands are window functions."""
     windows = tuple(terms.window(scope, key) for _ in range(4))
     return replace(scope, own=windows + tuple(scope.dice.some(scope.own, 4)))
 
@@ -195,6 +195,18 @@ def grouped_by_key(scope, columns):
     rows = scope.seeing(origin.operands())
     groups = replace(rows, own=(*parent.qualified, *(terms.aggregate(rows) for _ in range(4))))
     return words("SELECT", items(groups, columns), "FROM", origin.sql, "GROUP BY", *parent.key)
+
+
+@query_body.add(1)
+def with_set_function(scope, columns):
+    *others, (name, datatype) = columns.items()
+    if datatype != "int":
+        return None
+    origin = source(scope)
+    rows = scope.seeing(origin.operands())
+    calls = [sql("unnest({})", term(rows, "array")), sql("generate_series(1, {} % 3)", term(rows, "int"))]
+    shown = listed([items(rows, dict(others)), words(scope.dice.choice(calls), "AS", name)])
+    return words("SELECT", shown, "FROM", origin.sql, where(rows))
 
 
 @query_body.add(1)
@@ -244,6 +256,8 @@ def with_clause(scope, share=0.12):
             "WITH RECURSIVE {} (id, n) AS ({})", name, words(first, dice.choice(["UNION", "UNION ALL"]), further)
         )
     else:
+        if len(scope.tables) > 1 and dice.chance(0.3):
+            name = scope.tables[-1].name  # it hides that table, except from its own query
         relation = Relation(name, any_columns(scope))
         mode = optional(dice.choice(["", "", "MATERIALIZED ", "NOT MATERIALIZED "]))
         clause = optional("WITH {} AS {}({})", name, mode, query(scope.for_subquery(), relation.columns))

@@ -91,7 +91,7 @@ def _migration(scope):
 
 
 def _references(scope):
-    """Let only the first write leave the key of an old orphan as it is.
+    """Generate writes of which only the first can update an old orphan without changing its key.
 
     PostgreSQL checks an unchanged key if the same transaction has written that row before. Quorate does not; the manual
     lists this difference.

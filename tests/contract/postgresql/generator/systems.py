@@ -35,7 +35,12 @@ class Answer(NamedTuple):
     def __str__(self):
         if self.sqlstate:
             return f"error {self.sqlstate}: {self.message}"
-        return f"count {self.count}, columns ({', '.join(self.names)}), rows {' '.join(self.rows)}"
+        parts = ["done"]
+        if self.count is not None:
+            parts = [f"count {self.count}"]
+        if self.names:
+            parts += [f"columns ({', '.join(self.names)})", f"rows [{', '.join(self.rows)}]"]
+        return ", ".join(parts)
 
 
 def bound(step, placeholder="?"):
