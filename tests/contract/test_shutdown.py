@@ -49,8 +49,8 @@ late(lambda: (queue.result(queue.put(1), timeout=60), db.close()))""",
 }
 
 
-def output_of(program, directory):
-    command = [sys.executable, "-c", PRELUDE + program]
+def output_of(program, directory, prelude=PRELUDE):
+    command = [sys.executable, "-c", prelude + program]
     environment = os.environ | {"TMPDIR": str(directory)}
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=120)
     assert (done.returncode, done.stderr) == (0, "")
@@ -69,6 +69,28 @@ def test_a_temporary_store_is_removed_after_its_last_use(tmp_path):
     program = "atexit.register(lambda: print(write(sql))); sql = connect(':memory:')"
 
     assert output_of(program, tmp_path) == "None\n"
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_function_that_was_registered_before_the_import_can_use_its_connection(tmp_path):
+    """Django and SQLAlchemy import their backend late, and the program never does."""
+    before = "import atexit; atexit.register(lambda: print(write(sql)))"
+
+    assert output_of("sql = connect(':memory:')", tmp_path, before + PRELUDE) == "None\n"
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_late_thread_can_be_the_first_to_import_the_package(tmp_path):
+    prelude = PRELUDE.replace("time, quorate", "time")
+
+    assert output_of("late(lambda: print(write(connect(':memory:'))))", tmp_path, prelude) == "None\n"
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_store_closes_quietly_after_the_program_has_removed_its_directory(tmp_path):
+    before = "import atexit, shutil; atexit.register(shutil.rmtree, 'data')"
+
+    assert output_of("write(connect())", tmp_path, before + PRELUDE) == ""
     assert list(tmp_path.iterdir()) == []
 
 
