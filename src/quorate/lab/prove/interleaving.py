@@ -101,6 +101,7 @@ class _Actor:
     visits: Counter[tuple[str, str]] = field(default_factory=Counter)
     has_slept: bool = False
     is_polling: bool = False
+    has_passed_end: bool = False
 
     @property
     def unit(self) -> str:
@@ -126,6 +127,8 @@ class Interleaving:
         self._released: Point | None = None
         stage.points.watcher = self
         stage.points.wrap(attempts.WorkAttempt, "call", self._attempt)
+        if stage.task_runner:
+            stage.points.wrap(stage.task_runner, "_call", self._django_task)
         stage.points.wrap(Incarnation, "stall", self._sleep)
         stage.points.wrap(Transaction, "_add", self._command)
         for name in ("read", "write"):
@@ -243,7 +246,18 @@ class Interleaving:
                 raise
             finally:
                 tx = work._tx if hasattr(work, "_tx") else work and attempt.tx
-                self._stage.points.end_work(tx, end)
+                if not actor.has_passed_end:
+                    self._stage.points.end_work(tx, end)
+
+    def _django_task(self, call: Callable[[], None], runner: Any) -> None:
+        """Visit the end of a task without a transaction before its thread acknowledges it.
+
+        A crash at the end of the attempt would come too late to repeat the task's last write.
+        """
+        call()
+        if runner._job._tx is None:
+            self._by_thread[threading.current_thread()].has_passed_end = True
+            self._stage.points.end_work(None, Point("end", "returns"))
 
     def _sleep(self, call: Callable[[], None], *_: object) -> None:
         is_own = bool(own_place())

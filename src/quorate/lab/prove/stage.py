@@ -56,6 +56,8 @@ class Stage:
         # The connections of the apps that the code has used, and the aliases of Django's TASKS.
         self.workloads: dict[Connection | str, None] = {}
         self._apps: dict[Connection, App] = {}
+        # The class that runs a task of Django, if the project has such tasks.
+        self.task_runner: type | None = None
         logging.disable()
         warnings.simplefilter("ignore")
         sys.stdout = io.StringIO()
@@ -119,6 +121,7 @@ class Stage:
         if any("quorate" in one.get("BACKEND", "") for one in getattr(settings, "TASKS", {}).values()):
             backend = pkgutil.resolve_name("quorate.django.tasks:QuorateBackend")
             real, backend._put = backend._put, put
+            self.task_runner = pkgutil.resolve_name("quorate.django.tasks.runner:_Attempt")
         with contextlib.suppress(Exception):  # otherwise each run would compile the patterns
             _ = get_resolver().reverse_dict
 
