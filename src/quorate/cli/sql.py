@@ -45,6 +45,9 @@ _Activity = Annotated[
 _Dialect = Annotated[
     Literal["sqlite", "postgresql"] | None, typer.Option(help="Default: postgresql for a database of SQL format 2.")
 ]
+_MayDiffer = Annotated[
+    bool, typer.Option("--accept-differences", help="Import from PostgreSQL despite its order of text or time zone.")
+]
 _Table = Annotated[str, typer.Option(help="The table for a CSV file. Default: the name of the file.")]
 _Decimal = Annotated[Literal[".", ","] | None, typer.Option(help="The decimal mark, if a CSV file does not show it.")]
 _Dates = Annotated[Literal["dmy", "mdy"] | None, typer.Option(help="The order in dates, if it does not show that.")]
@@ -62,6 +65,7 @@ def sql(
     source: Annotated[str | None, typer.Option("--import", help="An SQLite or CSV file, or postgresql://…")] = None,
     target: Annotated[str | None, typer.Option("--export", help="Copy into an SQLite file or postgresql://…")] = None,
     partial: Annotated[bool, typer.Option("--partial", help="With PostgreSQL: omit what cannot be copied.")] = False,
+    may_differ: _MayDiffer = False,
     table: _Table = "",
     decimal: _Decimal = None,
     dates: _Dates = None,
@@ -89,6 +93,7 @@ def sql(
         (encrypt and (target is None or is_server), "--encrypt needs --export to a file"),
         (replace and not copies, "--replace needs --import or --export, or --mirror"),
         (partial and not is_server, "--partial needs --import or --export with a URL of PostgreSQL"),
+        (may_differ and not (is_server and imports), "--accept-differences needs --import with a URL of PostgreSQL"),
         ((table or decimal or dates) and not is_csv, "--table, --decimal and --dates need --import with a CSV file"),
         (once and mirror is None, "--once needs --mirror"),
         (not keyspace and not activity, "give the NAME of a database; `quorate sql --activity` lists them"),
@@ -112,7 +117,9 @@ def sql(
         elif mirror is not None:
             keep_mirror(open_, mirror, replace=replace, is_once=once)
         elif is_server:
-            copy_postgresql(open_, copies[0], imports=imports, replace=replace, is_partial=partial)
+            copy_postgresql(
+                open_, copies[0], imports=imports, replace=replace, is_partial=partial, may_differ=may_differ
+            )
         elif is_csv:
             reading = {"is_exact": is_exact, "decimal": decimal or "", "dates": dates or ""}
             copy_csv(open_, Path(copies[0]), table, dialect, replace=replace, **reading)

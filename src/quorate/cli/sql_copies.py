@@ -50,7 +50,9 @@ class _Report:
             self.note(what)
 
 
-def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is_partial: bool) -> None:
+def copy_postgresql(
+    open_: Opener, url: str, *, imports: bool, replace: bool, is_partial: bool, may_differ: bool
+) -> None:
     """Import or export a whole database."""
     try:
         from quorate.sql import moving
@@ -62,7 +64,9 @@ def copy_postgresql(open_: Opener, url: str, *, imports: bool, replace: bool, is
             typed = open_(
                 dialect="postgresql", isolation=None, isolation_level=None, statement_timeout=0, idle_timeout=0
             )
-            counts = moving.import_postgresql(url, typed, database, report, replace=replace, is_partial=is_partial)
+            counts = moving.import_postgresql(
+                url, typed, database, report, replace=replace, is_partial=is_partial, may_differ=may_differ
+            )
         else:
             counts = moving.export_postgresql(url, database, report, replace=replace, is_partial=is_partial)
     places = f"from PostgreSQL into {database.name}" if imports else f"from {database.name} into PostgreSQL"

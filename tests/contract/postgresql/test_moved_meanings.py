@@ -36,7 +36,7 @@ def test_the_order_of_bytes_is_kept_or_named(shell, ours, postgresql_url):
             assert ours(query) == server.execute(query).fetchall()
         ours("DROP TABLE t; CREATE TABLE t (word text, code char(3), other text)")
         assert (
-            "cannot copy the order of column word of t: PostgreSQL sorts 'B' before '_b'"
+            "cannot keep the order of column word of t: PostgreSQL sorts 'B' before '_b'"
             in shell("--import", url).stderr
         )
 
@@ -49,6 +49,18 @@ def test_the_order_of_another_language_is_named_in_both_directions(shell, ours, 
         assert ours("SELECT name FROM sqlite_schema") == []
         check(shell("--import", url, "--partial"))
         assert "'z' before 'ä'" in check(shell("--export", url, "--replace")).stderr
+
+
+def test_accepting_differences_accepts_no_loss(shell, ours, postgresql_url):
+    with database_with("LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", postgresql_url) as (server, url):
+        arguments = ["--import", url + "&options=-cTimeZone%3DAsia/Tokyo", "--accept-differences"]
+        server.execute("ALTER TABLE t ADD at timestamptz; CREATE MATERIALIZED VIEW lost AS SELECT 1")
+        assert "give --partial" in str(shell(*arguments).exception)
+        server.execute("DROP MATERIALIZED VIEW lost")
+        listed = check(shell(*arguments)).stderr
+        assert "cannot keep the order of column word" in listed
+        assert "cannot keep the time zone" in listed
+        assert ours("SELECT count(*) FROM t") == [(5,)]
 
 
 def test_an_enum_that_becomes_text_is_named(shell, source, ours):
@@ -71,7 +83,7 @@ def test_a_time_zone_stops_the_import_if_a_column_depends_on_it(shell, source, t
     result = shell("--import", source(f"CREATE TABLE {table}") + options)
     assert "the time zone Asia/Tokyo" in result.stderr
     assert "default_transaction_isolation is 'serializable'" in result.stderr
-    assert ("--partial" in str(result.exception), result.exit_code != 0) == (is_loss, is_loss)
+    assert ("--accept-differences" in str(result.exception), result.exit_code != 0) == (is_loss, is_loss)
 
 
 @pytest.mark.parametrize(("key", "is_migrated"), [("serial", False), ("int GENERATED ALWAYS AS IDENTITY", True)])

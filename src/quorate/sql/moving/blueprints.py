@@ -134,6 +134,8 @@ class SchemaBuilder:
         named = {one.what for one in target.after_tables}
         others = (one for one in source.after_tables if one.what not in named and not one.what.endswith("_like"))
         self._unmatched = [one for one in others if one.owner in target.tables]
+        # With these the copy is whole, but some queries give other answers.
+        self.differences: list[str] = []
         # The user has to remove these.
         self.obstacles: list[str] = []
 
@@ -204,7 +206,9 @@ class SchemaBuilder:
                 if ahead := sorted(row[0] for row in {*target(query)} - {*source(query)}):
                     self.obstacles.append(f"only the target has had the migration {ahead[0]}; run it on the source too")
 
-    def conclude(self, report: MoveReport, tables: Container[str], *, is_partial: bool) -> None:
+    def conclude(
+        self, report: MoveReport, tables: Container[str], *, is_partial: bool, may_differ: bool = False
+    ) -> None:
         """List the findings for a copy that begins on some tables, and raise UsageError unless it may go on."""
         # This does not stop it: after a migration has renamed a table, the same constraint often has two names.
         for one in self._unmatched:
@@ -212,9 +216,22 @@ class SchemaBuilder:
                 report.note(f"note: the target keeps its own definition of {one.owner}, which has no {one.what}")
         for text in self.losses:
             report.note(f"cannot copy {text}")
+        for text in self.differences:
+            report.note(f"cannot keep {text}")
         for text in self.obstacles:
             report.note(text)
+        needs_partial = self.losses and not is_partial
+        needs_consent = self.differences and not (may_differ or is_partial)
         if self.obstacles:
+            if needs_partial:
+                report.note("note: --partial leaves out what cannot be copied")
+            elif needs_consent:
+                report.note("note: --accept-differences allows what cannot be kept")
             raise UsageError("correct what is listed above, and run the command again. Nothing was changed")
-        if self.losses and not is_partial:
+        if needs_partial:
             raise UsageError("to copy the database without what is listed above, give --partial. Nothing was changed")
+        if needs_consent:
+            raise UsageError(
+                "all data can be copied, but queries would sort or compute as listed above; "
+                "to allow that, give --accept-differences. Nothing was changed"
+            )

@@ -67,7 +67,9 @@ def export_postgresql(
         meanings.compare_database(plan)
         for name, pairs in shared.items():
             meanings.compare_columns(name, sources[name][0], [(theirs, ours) for ours, theirs in pairs])
-        for text in meanings.losses + meanings.notes:  # nothing is lost, because PostgreSQL can be set up as needed
+        for text in (
+            meanings.differences + meanings.notes
+        ):  # nothing is lost, because PostgreSQL can be set up as needed
             report.note(f"note: {text}")
         report.progress("building indexes and constraints", 0, 0)
         for text in ["SET CONSTRAINTS ALL IMMEDIATE", *later, *(f"ANALYZE {quoted(name)}" for name in counts)]:

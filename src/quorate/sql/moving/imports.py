@@ -32,7 +32,14 @@ _MISSING_VALUES: Final = {
 
 
 def import_postgresql(
-    url: str, typed: Database, database: Database, report: MoveReport, *, replace: bool, is_partial: bool
+    url: str,
+    typed: Database,
+    database: Database,
+    report: MoveReport,
+    *,
+    replace: bool,
+    is_partial: bool,
+    may_differ: bool,
 ) -> dict[str, int]:
     """Copy a database, or go on with an earlier copy, and return the number of rows of each table.
 
@@ -46,7 +53,9 @@ def import_postgresql(
         plan = their_blueprint(server.run)
         typed.execute("BEGIN IMMEDIATE")
         with typed:
-            loads = _prepare(server, plan, typed, database, report, replace=replace, is_partial=is_partial)
+            loads = _prepare(
+                server, plan, typed, database, report, replace=replace, is_partial=is_partial, may_differ=may_differ
+            )
         database._file.install_library()
         database.execute(f"PRAGMA cache_size = -{_CACHE_KIB}")
         counts = {}
@@ -88,6 +97,7 @@ def _prepare(
     *,
     replace: bool,
     is_partial: bool,
+    may_differ: bool,
 ) -> list[TableLoad]:
     """Create what is missing, and find all that would fail later."""
 
@@ -128,10 +138,10 @@ def _prepare(
     begin = f"INSERT OR IGNORE INTO {PROGRESS_TABLE} (name) VALUES (?) RETURNING 1"
     new = [load.table.name for load in loads if run(begin, (load.table.name,))]
     builder.check_unused(name for name in new if not replace and run(f"SELECT 1 FROM {quoted(name)} LIMIT 1"))
-    builder.losses += meanings.losses
+    builder.differences += meanings.differences
     for text in meanings.notes:
         report.note(f"note: {text}")
-    builder.conclude(report, new, is_partial=is_partial)
+    builder.conclude(report, new, is_partial=is_partial, may_differ=may_differ)
     return loads
 
 

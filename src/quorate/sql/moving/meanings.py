@@ -1,7 +1,7 @@
 """What gives the same rows another meaning here than in PostgreSQL: the order of text, the time zone, and settings.
 
-The digest of a copy sees none of this. A difference that changes answers for the copied data is a *loss*, which the
-user must accept. One that depends on later rows, or on what the application does, is a *note*.
+The digest of a copy sees none of this. What changes answers for the copied data is a *difference*, which the
+user must accept. What depends on later rows, or on what the application does, is a *note*.
 """
 
 import itertools
@@ -49,7 +49,7 @@ class Meanings:
         self._run = run
         [(self._locale, self._is_icu)] = run(_LOCALE)
         self._is_bytewise = known_collation(self._locale) == "binary" and not self._is_icu
-        self.losses: list[str] = []
+        self.differences: list[str] = []
         self.notes: list[str] = []
 
     def keep_order_of_bytes(self, plan: Blueprint) -> None:
@@ -96,7 +96,7 @@ class Meanings:
         if "django_migrations" in plan.tables:  # Django sets the zone of each connection, on both sides
             self.notes.append(f"{text}, unless Django's settings choose a zone")
         elif users:
-            self.losses.append(f"{text}, also for {users[0]}; use AT TIME ZONE")
+            self.differences.append(f"{text}, also for {users[0]}; use AT TIME ZONE")
         else:
             self.notes.append(text)
 
@@ -120,7 +120,7 @@ class Meanings:
                 text += "and Quorate after it"
                 if self._is_bytewise and not theirs.enum and not ours.is_bytewise:
                     text += '; COLLATE "C", or the option collation=C for migrations, gives the order of bytes'
-                self.losses.append(text)
+                self.differences.append(text)
 
     def _sorted_sample(self, source: str, column: ColumnDefinition) -> list[str]:
         name = quoted(column.name)
