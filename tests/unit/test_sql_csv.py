@@ -89,3 +89,15 @@ def test_the_command_names_the_table_after_the_file(tmp_path):
 def test_a_row_without_an_id_gets_one(load):
     load.sql.execute("CREATE TABLE notes (id serial PRIMARY KEY, note text DEFAULT 'none')")
     assert load("id,note\n7,\n,new\n", "notes") == [(7, None), (8, "new")]
+
+
+def test_a_float_may_be_infinite_as_the_shell_and_postgresql_print_it(load, tmp_path):
+    load.sql.execute("CREATE TABLE bounds (wide float8, narrow real)")
+    infinity = float("inf")
+
+    assert load("wide;narrow\ninf;-Infinity\n1,5;2", "bounds") == [(infinity, -infinity), (1.5, 2)]
+    (tmp_path / "bounds.csv").write_text("wide\n-inf")
+    with quorate.sync.open(":memory:") as db, contextlib.closing(quorate.sql.open(db, "app")) as plain:
+        plain.execute("CREATE TABLE bounds (wide real)")
+        import_csv(plain, tmp_path / "bounds.csv", "bounds")
+        assert plain.execute("SELECT * FROM bounds").fetchall() == [(-infinity,)]

@@ -21,6 +21,7 @@ _NUMBERS: Final = {
 }
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}))?)?\s?([ap]m)?\s?(z|[-+]\d\d(?::?\d\d)?)?")
 _DATE: Final = re.compile(r"(\d{1,4})([-./]) ?(\d\d?)\2 ?(\d{1,4})(?:(?:t|,? +)(.+))?")
+INFINITY: Final = re.compile(r"[-+]?inf(?:inity)?", re.IGNORECASE | re.ASCII)
 _NOT_DIGITS: Final = re.compile(r"\D")
 # An ordinary space is not among them, because it also divides telephone numbers.
 _MARKS: Final = re.compile(f"[.,{_GAPS.lstrip(' ')}]")
@@ -34,6 +35,10 @@ def _number(point: str, cell: str) -> str | None:
         return None
     sign, whole, fraction, exponent = found.groups("")
     return sign.strip("+") + (re.sub(r"\D", "", whole) or "0") + f".{fraction}" * bool(fraction) + exponent
+
+
+def _float(point: str, cell: str) -> str | None:
+    return cell if INFINITY.fullmatch(cell) else _number(point, cell)
 
 
 def _integer(point: str, cell: str) -> str | None:
@@ -72,7 +77,9 @@ def _day(order: str, cell: str) -> str | None:
 
 def notations(kind: str, *, points: str, orders: tuple[str, ...]) -> list[Notation]:
     """Return the possible notations for a type; none if its cells are taken as they are."""
-    if kind in {"int2", "int4", "int8", "numeric", "float4", "float8"}:
+    if kind in {"float4", "float8"}:
+        return [partial(_float, point) for point in points]
+    if kind in {"int2", "int4", "int8", "numeric"}:
         return [partial(_integer if kind.startswith("int") else _number, point) for point in points]
     if kind in {"date", "timestamp", "timestamptz"}:
         return [partial(_day if kind == "date" else _moment, order) for order in orders]

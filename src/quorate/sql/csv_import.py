@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.runtime import read_lines
-from quorate.sql.csv_cells import Reading, keeps_characters, notations
+from quorate.sql.csv_cells import INFINITY, Reading, keeps_characters, notations
 from quorate.sql.csv_exact import ExactCell, NotExactError, Numeral, exact_rows, input_text
 from quorate.sql.csv_sheets import Sheet, columns_named, line_error
 from quorate.sql.typed.schema.catalog import Catalog
@@ -84,11 +84,13 @@ def _readings(sheet: Sheet, *, is_new: bool, **options: Any) -> list[list[Readin
     return chosen
 
 
-def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | bytes | None:
+def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | bytes | float | None:
     if reading.kind in {"text", "bpchar", "dynamic"}:
         return cell or (None if column.is_nullable else "")
     if not cell.strip():
         return None
+    if reading.kind in {"float4", "float8"} and INFINITY.fullmatch(cell.strip()):
+        return float(cell)  # SQLite would store the text
     if reading.kind == "timestamptz" and (moment := datetime.fromisoformat(reading.value(cell))).tzinfo:
         return str(moment.astimezone(UTC).replace(tzinfo=None))
     if reading.kind == "bytea" and _PYTHON_BYTES.fullmatch(cell):
