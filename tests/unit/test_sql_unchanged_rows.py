@@ -73,3 +73,31 @@ def test_for_key_share_keeps_a_row_whose_referenced_value_is_null(site):
     site.begin().execute("SELECT * FROM p FOR KEY SHARE")
     with pytest.raises(LockTimeout):
         site.begin(timeout=0).execute("DELETE FROM p")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT * FROM (SELECT * FROM t FOR UPDATE) AS own WHERE n = ?",
+        "SELECT * FROM (SELECT * FROM (SELECT * FROM t FOR UPDATE SKIP LOCKED) AS a) AS b WHERE n = ?",
+        "SELECT * FROM (SELECT * FROM t ORDER BY name) AS own WHERE n = ? FOR UPDATE",
+        "UPDATE t SET n = 0 FROM (SELECT * FROM t FOR UPDATE) AS own WHERE own.id = t.id AND own.n = ? RETURNING t.id",
+    ],
+)
+def test_a_condition_around_a_subquery_limits_its_locks(site, text):
+    assert [row[0] for row in site.begin(dialect="postgresql").execute(text, [20])] == [2]
+    assert free_rows(site) == [1, 3]
+
+
+def test_a_random_choice_with_effects_locks_one_row(site):
+    text = "SELECT id, pg_try_advisory_xact_lock(id) FROM t ORDER BY random() LIMIT 1 FOR UPDATE SKIP LOCKED"
+    [(chosen, _)] = site.begin(dialect="postgresql").execute(text)
+    assert {1, 2, 3}.difference(free_rows(site)) == {chosen}
+
+
+def test_a_subquery_whose_columns_are_unused_locks_the_latest_rows(site):
+    sql = site.open(isolation_level=None)
+    sql.execute("INSERT INTO child VALUES (1, 1)")
+    sql.execute("BEGIN")
+    sql.execute("SELECT t.id FROM t LEFT JOIN (SELECT * FROM child FOR UPDATE) AS own ON own.id = t.id")
+    assert site.column("SELECT id FROM child FOR UPDATE SKIP LOCKED") == []

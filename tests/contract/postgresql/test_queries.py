@@ -82,7 +82,7 @@ def test_a_volatile_function_runs_as_in_postgresql(sql, peer, text):
     [
         "SELECT lag(nextval('s')) OVER (ORDER BY name) FROM a",
         "SELECT 0 < ANY (SELECT nextval('s') FROM a)",
-        "SELECT nextval('s') FROM a ORDER BY random() LIMIT 1 FOR UPDATE",
+        "SELECT nextval('s'), random() FROM a ORDER BY 2 LIMIT 1 FOR UPDATE",
     ],
 )
 def test_effects_that_would_differ_are_refused_before_they_happen(sql, text):

@@ -141,6 +141,8 @@ class Planner:
         if is_locking:
             rewrite = LockingRewrite(engine, self.schema, tokens, verb)
             plan.targets, plan.outer = rewrite.targets, rewrite.outer
+            if len(plan.targets) > len(plan.outer):  # without its clause, SQLite may have dropped an unused subquery
+                plan.tables = self._explained(engine, tokens.text(), parameters)[0].tables
             plan.is_loggable &= all(target.table.is_loggable for target in plan.targets)
             # FOR KEY SHARE does not keep the other columns of its row unchanged.
             table = plan.targets[0].table if plan.outer and plan.targets[0].row_mode else None

@@ -1,4 +1,4 @@
-"""Moves conditions into the subqueries and views of FROM that have effects, as PostgreSQL does.
+"""Moves conditions into the subqueries and views of FROM that have effects or lock rows, as PostgreSQL does.
 
 In `SELECT * FROM (SELECT id, pg_try_advisory_lock(id) FROM job) AS tried WHERE id = 7`, only one lock is taken. SQLite
 is kept from looking into such a subquery, so the compiler adds the condition to a copy of its tree.
@@ -16,7 +16,7 @@ from quorate.sql.typed.tree_search import walk
 def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Term | None, scope: Scope) -> bool:
     """Put narrower queries into `Unit.subqueries`. Return whether there are any, so that FROM is compiled again."""
     unit = scope.unit
-    if Role.EFFECT not in unit.facts.roles:
+    if Role.EFFECT not in unit.facts.roles and not unit.has_locking_clause:
         return False
     required = _required_by(origin)
     if where is not None:
@@ -24,7 +24,7 @@ def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Ter
     is_changed = False
     for source in scope.sources:
         query = unit.subqueries.get(id(source.item))
-        if query is None or source.is_optional or not unit.facts.has(query, Role.EFFECT):
+        if query is None or source.is_optional or not _acts_on_each_row(query, scope):
             continue
         conditions = []
         for condition in required:
@@ -37,6 +37,14 @@ def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Ter
             unit.subqueries[id(source.item)] = _narrowed(query, conditions, scope)
             is_changed = True
     return is_changed
+
+
+def _acts_on_each_row(query: nodes.Query, scope: Scope) -> bool:
+    """A sorted subquery also locks its rows itself if the clause is that of a query around it."""
+    if scope.unit.facts.has(query, Role.EFFECT):
+        return True
+    queries = (one for one in walk(query) if isinstance(one, nodes.Query))
+    return scope.unit.has_locking_clause and any(one.locking or one.order for one in queries)
 
 
 def _required_by(origin: nodes.FromItem | nodes.Join | None) -> list[nodes.Term]:

@@ -13,6 +13,7 @@ from quorate.sql.typed.sources import compile_origin
 from quorate.sql.typed.stages import Stages, from_clause
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter, row_count
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlvalues import INT8, sql_error
 
 
@@ -150,6 +151,8 @@ class _Clauses:
             return True
         if self.facts.has(_terms(self.order), Role.EFFECT) and not self.query.locking:  # SQLite may not need a key
             return True
+        if self.query.locking and Role.EFFECT not in self.facts.roles:  # nothing changes what the functions read
+            return False
         sorted_positions = {one.position for one in self.order}
         unsorted = [one.term for at, one in enumerate(self.outputs, 1) if at not in sorted_positions]
         return bool(self.order or self.query.offset) and self.facts.has(unsorted, Role.EFFECT | Role.READING)
@@ -169,6 +172,9 @@ class _Clauses:
             # Without a sort that they could follow, all columns are computed before duplicates are removed.
             if self.select.is_distinct or (self.distinct and not self.order):
                 keys = self.results
+            if self.query.locking:  # a stage would lock all rows, so the sort computes the keys that only it needs
+                selected = list(walk(_terms(self.outputs)))
+                keys = [key for key in keys if any(self.facts.is_same(key, one) for one in selected)]
             if self.query.locking and (self._volatile(keys) or self._own(self.results, Role.SET)):
                 raise unsupported("FOR UPDATE with these volatile functions", "lock the rows in a subquery")
             if self._own(keys, Role.SET):
