@@ -7,6 +7,7 @@ into its text, as `ifnull(VALUE,NULL)`. Like a parameter, that has no affinity a
 
 import math
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Any, Final
 
 import apsw
@@ -20,10 +21,17 @@ LONG_TEXT: Final = 2 * _BOUND_COUNT
 # Large values stay parameters while SQLite has room for them.
 _LITERAL_LENGTH_MAX: Final = 4_096
 _BOUND_COUNT_MAX: Final = 32_766
+_BATCH_LENGTH_MAX: Final = 1 << 19
 
 
 def _placeholders(text: str, rules: LexicalRules = SQLITE) -> Iterator[SqlToken]:
     return (token for token in lex(text, rules) if token.kind == "parameter")
+
+
+@lru_cache(1)
+def _batch_placeholders(text: str) -> tuple[SqlToken, ...]:
+    """The batches of a bulk write repeat one text."""
+    return tuple(_placeholders(text))
 
 
 def exceeds_sqlite(text: object, rules: LexicalRules) -> bool:
@@ -63,7 +71,8 @@ def inlined(text: str, values: Any) -> tuple[str, Any]:
 
     pieces = []
     copied = 0
-    for token in _placeholders(text):
+    tokens = _batch_placeholders(text) if len(text) <= _BATCH_LENGTH_MAX else _placeholders(text)
+    for token in tokens:
         pieces += [text[copied : token.start], replace(token.text)]
         copied = token.end
     if not is_named and count != len(values):

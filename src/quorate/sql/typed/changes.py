@@ -261,5 +261,9 @@ def _conflict_target(conflict: nodes.OnConflict, table: Relation, outer: Scope) 
     scope = outer.inner(Source.of(table._replace(term_indexes=()), outer.sources[0].name, ""))
     keys = [scope.unit.inlined(one.stored or one.ordered, object) for one in map(scope.value, conflict.keys)]
     listed = table.null_targets.get(frozenset(keys)) or f"({', '.join(keys)})"
-    where = f" WHERE {compile_filter(conflict.key_condition, scope)}" if conflict.key_condition else ""
+    condition = compile_filter(conflict.key_condition, scope) if conflict.key_condition else ""
+    for own_condition in (scope.unit.inlined(condition, object), ""):
+        if stored := table.stored_targets.get((frozenset(keys), own_condition)):
+            return stored
+    where = f" WHERE {condition}" if condition else ""
     return scope.unit.inlined((listed + where) * bool(keys), object)

@@ -26,6 +26,8 @@ class Compiled(NamedTuple):
     order: list[int]
     # See `Unit`.
     pinned: dict[tuple[int, Callable[[Any], Any]], Any]
+    # See `Facts`.
+    equalities: dict[tuple[int, int], bool]
     # See `CompiledChange`.
     skipped: tuple[str, ...] = ()
     source: "Compiled | None" = None
@@ -96,6 +98,7 @@ def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
         columns,
         list(map(int, pieces[1::2])),
         unit.pinned,
+        unit.facts.equalities,
         has_effects=_has_effects(unit),
     )
 

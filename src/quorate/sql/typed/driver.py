@@ -246,7 +246,8 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, False, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if len(items) > 1 and (prepared.pinned or prepared.source or (prepared.steps and prepared.steps.returning)):
+            runs_alone = prepared.depends_on_values or prepared.source or (prepared.steps and prepared.steps.returning)
+            if len(items) > 1 and runs_alone:
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             if prepared.ids:

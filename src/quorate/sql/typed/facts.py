@@ -69,6 +69,8 @@ class Facts:
         # All roles in the statement so far. Most statements have so few that no tree is ever searched.
         self.roles = Role.NONE
         self.has_volatile = False
+        # The text assumes that these pairs of parameters are equal, or that they are not.
+        self.equalities: dict[tuple[int, int], bool] = {}
         # See `Unit`.
         self._parameters = parameters
         self._pinned = pinned
@@ -143,6 +145,9 @@ class Facts:
         is_compiled = id(first) in self._values and id(second) in self._values
         if is_compiled and self.value(first).sql == self.value(second).sql:  # as with a cast that changes nothing
             return True
+        if isinstance(first, nodes.Parameter) and isinstance(second, nodes.Parameter):
+            is_equal = self._parameters[first.number] == self._parameters[second.number]
+            return self.equalities.setdefault((first.number, second.number), is_equal)
         given = nodes.Parameter | nodes.Constant
         if isinstance(first, given) and isinstance(second, given):
             return self._given(first) == self._given(second)

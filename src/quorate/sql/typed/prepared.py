@@ -26,6 +26,7 @@ from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
 
 _PARSED_LENGTH_MAX: Final = 8_000
+_BATCH_LENGTH_MAX: Final = 200_000
 _KEPT_LENGTH_MAX: Final = 4 << 20
 _VARIANT_COUNT_MAX: Final = 16
 
@@ -79,11 +80,15 @@ def _parse(text: str) -> Parsed:
 
 
 _parse_once: Final = lru_cache(1024)(_parse)
+# The batches of a bulk write repeat one long text.
+_parse_batch: Final = lru_cache(2)(_parse)
 
 
 def parse(text: str) -> Parsed:
     """Parse a query or a change."""
-    return _parse_once(text) if len(text) <= _PARSED_LENGTH_MAX else _parse(text)
+    if len(text) <= _PARSED_LENGTH_MAX:
+        return _parse_once(text)
+    return _parse_batch(text) if len(text) <= _BATCH_LENGTH_MAX else _parse(text)
 
 
 class Prepared:
@@ -93,7 +98,10 @@ class Prepared:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
         self.statement.has_effects = compiled.has_effects
-        self.order, self.pinned = compiled.order, compiled.pinned
+        self.order = compiled.order
+        self._pinned = compiled.pinned
+        self._equalities = compiled.equalities
+        self.depends_on_values = bool(compiled.pinned or compiled.equalities)
         self.ids, self.skipped = None if parsed.explanation else ids, compiled.skipped
         self.spelled: frozenset[int] = frozenset()
         self.decimals: Sequence[int] = ()
@@ -118,6 +126,12 @@ class Prepared:
         if parsed.explanation:
             names = ["QUERY PLAN"] if parsed.explanation == "explain" else ["id", "parent", "notused", "detail"]
             self.columns, self.decode = tuple((name, DYNAMIC.name) for name in names), lambda row: row[-len(names) :]
+
+    def fits(self, values: list[Any]) -> bool:
+        """Return whether some parameters meet the assumptions of the text."""
+        if any(of(values[number]) != value for (number, of), value in self._pinned.items()):
+            return False
+        return all((values[a] == values[b]) == is_equal for (a, b), is_equal in self._equalities.items())
 
 
 class NeedsEngineError(Exception):
@@ -158,7 +172,7 @@ class TypedSchema:
     ) -> Prepared:
         """Return a statement for some parameters."""
         for one in (variants := self._statements.get(key := (parsed.text, types, zone), [])):
-            if not one.pinned or all(of(values[number]) == value for (number, of), value in one.pinned.items()):
+            if not one.depends_on_values or one.fits(values):
                 return one
         decided, decimals = decided_types(parsed.tree, self, types)
         with in_zone(zone):

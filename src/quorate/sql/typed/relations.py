@@ -60,6 +60,8 @@ class Relation(NamedTuple):
     conflict_targets: Mapping[str, str] = {}
     # The same for the keys of each unique index in which NULL equals NULL.
     null_targets: Mapping[frozenset[str], str] = {}
+    # The same for the keys and the condition of each index whose stored text may differ; see `stored_targets`.
+    stored_targets: Mapping[tuple[frozenset[str], str], str] = {}
     # The enum types of its columns.
     enum_types: Mapping[str, tuple[str, ...]] = {}
     # The folded names of its primary key, and whether a typed connection has defined it.

@@ -11,7 +11,13 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import old_type, relation_of
-from quorate.sql.typed.schema.index_texts import HELPER, NULLS_PREFIX, complete_term_indexes, null_target
+from quorate.sql.typed.schema.index_texts import (
+    HELPER,
+    NULLS_PREFIX,
+    complete_term_indexes,
+    null_target,
+    stored_targets,
+)
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
     ConstraintDefinition,
@@ -131,6 +137,7 @@ class Catalog:
                 conflict_targets={one.name: listed(one.columns) for one in keys}
                 | {key: one[1] for key, one in nulls.items()},
                 null_targets=dict(nulls.values()),
+                stored_targets=stored_targets(table.all_indexes, bare, self.by_name),
                 exclusions=tuple(
                     one.name for one in table.constraints if one.kind == "exclude" and not one.is_deferrable
                 ),

@@ -5,8 +5,10 @@ GIN and GiST            a table of terms for each part, and triggers that keep i
 EXCLUDE and DEFERRABLE  triggers; see `sqlcore/exclusions.py`
 """
 
+import contextlib
 import re
-from collections.abc import Iterable, Iterator, Sequence
+import sqlite3
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
@@ -113,6 +115,30 @@ def null_target(index: IndexDefinition, relation: Relation) -> tuple[frozenset[s
     """Return the keys of an index with NULLS NOT DISTINCT, and the list of those of its second index."""
     items = ", ".join(_key(one, relation, needs_equality=True, has_nulls=True) for one in index.parts)
     return frozenset(_key(one, relation, needs_equality=True) for one in index.parts), f"({items})"
+
+
+def stored_targets(
+    indexes: Iterable[IndexDefinition], relation: Relation, entries: Mapping[str, SchemaEntry]
+) -> dict[tuple[frozenset[str], str], str]:
+    """Map the compiled keys and condition of the unique indexes on converted columns to their stored text.
+
+    SQLite finds the index for ON CONFLICT by its text. The text that reads an untyped column depends on the release
+    and the models of the client that has created the index.
+    """
+    converted = {name for name, column in relation.columns.items() if column.form}
+    targets = {}
+    for index in indexes:
+        entry = entries.get(folded(NULLS_PREFIX + index.name)) or entries.get(folded(index.name))
+        if not (converted and entry and index.is_typed and index.is_unique) or converted.isdisjoint(names_in(entry)):
+            continue
+        with contextlib.suppress(sqlite3.Error):  # without those models, its columns may have other types
+            values = [compile_expression(one.value, relation) for one in index.parts]
+            keys = frozenset(one.stored or one.ordered for one in values)
+            condition = condition_sql(index.condition, relation) if index.condition else ""
+            tokens = Tokens(entry.sql)
+            if tokens[1] == "unique":  # a deferrable one is not
+                targets[keys, condition] = tokens.text(tokens.find(("(",)))
+    return targets
 
 
 def index_statements(index: IndexDefinition, relation: Relation) -> list[str]:
