@@ -150,6 +150,10 @@ def test_old_tables_work_through_the_new_dialect_before_and_after_their_upgrade(
         old.execute(sa.insert(Line).values(name="too long"))
 
 
+def test_a_union_needs_no_order(old):
+    assert sorted(old.scalars(sa.union(select(2), select(1)))) == [1, 2]
+
+
 def test_upgrade_continues_the_ids_with_a_sequence(old, new):
     table = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, sa.Sequence("t_id_seq"), primary_key=True))
     table.create(old)

@@ -224,6 +224,8 @@ class OldCompiler(SQLiteCompiler):
 
     def order_by_clause(self, select: Any, **options: Any) -> Any:
         """Return ORDER BY. Floats can order the last key, so that an index serves it: they differ only about ties."""
+        if not select._order_by_clauses:  # a compound query asks in any case
+            return ""
         *others, last = select._order_by_clauses
         key = last
         while isinstance(key, UnaryExpression | _label_reference | Grouping | Label):
