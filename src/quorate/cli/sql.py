@@ -65,7 +65,7 @@ def sql(
     source: Annotated[str | None, typer.Option("--import", help="An SQLite or CSV file, or postgresql://…")] = None,
     target: Annotated[str | None, typer.Option("--export", help="Copy into an SQLite file or postgresql://…")] = None,
     partial: Annotated[bool, typer.Option("--partial", help="With PostgreSQL: omit what cannot be copied.")] = False,
-    may_differ: _MayDiffer = False,
+    differ: _MayDiffer = False,
     table: _Table = "",
     decimal: _Decimal = None,
     dates: _Dates = None,
@@ -86,14 +86,13 @@ def sql(
 
     copies = [str(one) for one in (source, target, mirror) if one is not None]
     is_server, imports = is_postgresql(source or target or ""), source is not None
-    is_exact = notation == "exact-csv"
     is_csv = imports and not is_server and (table or copies[0].lower().endswith((".csv", ".tsv")))
     for is_wrong, text in (
         (len(copies) + (script is not None or batch > 0) + upgrade + activity + (ended is not None) > 1, _ONLY_ONE),
         (encrypt and (target is None or is_server), "--encrypt needs --export to a file"),
         (replace and not copies, "--replace needs --import or --export, or --mirror"),
         (partial and not is_server, "--partial needs --import or --export with a URL of PostgreSQL"),
-        (may_differ and not (is_server and imports), "--accept-differences needs --import with a URL of PostgreSQL"),
+        (differ and not (is_server and imports), "--accept-differences needs --import with a URL of PostgreSQL"),
         ((table or decimal or dates) and not is_csv, "--table, --decimal and --dates need --import with a CSV file"),
         (once and mirror is None, "--once needs --mirror"),
         (not keyspace and not activity, "give the NAME of a database; `quorate sql --activity` lists them"),
@@ -117,11 +116,9 @@ def sql(
         elif mirror is not None:
             keep_mirror(open_, mirror, replace=replace, is_once=once)
         elif is_server:
-            copy_postgresql(
-                open_, copies[0], imports=imports, replace=replace, is_partial=partial, may_differ=may_differ
-            )
+            copy_postgresql(open_, copies[0], imports=imports, replace=replace, is_partial=partial, may_differ=differ)
         elif is_csv:
-            reading = {"is_exact": is_exact, "decimal": decimal or "", "dates": dates or ""}
+            reading = {"is_exact": notation == "exact-csv", "decimal": decimal or "", "dates": dates or ""}
             copy_csv(open_, Path(copies[0]), table, dialect, replace=replace, **reading)
         elif copies:
             copy_file(open_, Path(copies[0]), imports=imports, replace=replace, key=backup_key, encrypts=encrypt)
