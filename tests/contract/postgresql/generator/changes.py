@@ -94,7 +94,8 @@ def upsert(scope, table):
         action = words(dice.choice([key, ""]), "DO NOTHING")
     else:
         both = scope.seeing(rows.own + columns_of(table, "excluded"))
-        action = words(key, "DO UPDATE", _assignments(both, table), where(both, 0.8))
+        indexed = scope.seeing(columns_of(table, "excluded")[-2:])  # most indexes are on the last two columns
+        action = words(key, "DO UPDATE", _assignments(both, table), where(dice.choice([both, indexed]), 0.8))
     return words("INSERT INTO", target, _new_rows(scope, table, range(1, 8)), "ON CONFLICT", action, _returning(rows))
 
 

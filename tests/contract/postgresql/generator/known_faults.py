@@ -54,8 +54,11 @@ def _is_committed_orphan(one):
 
 
 def _is_split_in_quotes(one):
-    """Require a silent difference, in a script that begins a dollar quote and then has a semicolon."""
-    return one.aspect in ("rows", "names") and _has(one, r"\$(tag)?\$[^$]*;")
+    return not one.expected.error and _has(one, r" \$(tag)?\$[^$]*;") and not _has(one, r"--|/\*|E'|'\n'")
+
+
+def _is_misread_comment(one):
+    return one.step.role is Role.CHECK and _has(one, r"--|/\*")
 
 
 class Fault(NamedTuple):
@@ -66,14 +69,15 @@ class Fault(NamedTuple):
 
 
 FAULTS = {
-    "an upsert does not lock an unchanged row": Fault("locks", _is_unlocked_upsert, 0),
-    "a function with an effect does not run": Fault("effects", _is_skipped_effect, 0),
-    "an index changes an upsert": Fault("upserts", _is_upsert_changed_by_index, 0),
-    "ANY or ALL captures an aggregate": Fault("groups", _is_captured_aggregate, 0),
-    "a star loses a column": Fault("joins", _is_lost_column, 0),
-    "a DELETE sees its own cascade": Fault("cascades", _is_row_lost_to_cascade, 0),
-    "an orphan is committed": Fault("orphans", _is_committed_orphan, 0),
-    "a text is split inside dollar quotes": Fault("texts", _is_split_in_quotes, 0),
+    "an upsert does not lock an unchanged row": Fault("locks", _is_unlocked_upsert, 1),
+    "a function with an effect does not run": Fault("effects", _is_skipped_effect, 1),
+    "an index changes an upsert": Fault("upserts", _is_upsert_changed_by_index, 6),
+    "ANY or ALL captures an aggregate": Fault("groups", _is_captured_aggregate, 11),
+    "a star loses a column": Fault("joins", _is_lost_column, 1),
+    "a DELETE sees its own cascade": Fault("cascades", _is_row_lost_to_cascade, 3),
+    "an orphan is committed": Fault("orphans", _is_committed_orphan, 4),
+    "a text is split inside dollar quotes": Fault("texts", _is_split_in_quotes, 8),
+    "a comment changes which rows are written": Fault("texts", _is_misread_comment, 20),
 }
 
 

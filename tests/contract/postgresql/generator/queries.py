@@ -181,7 +181,8 @@ def grouped(scope, columns):
     if keys:
         clauses.append(optional("GROUP BY {}", listed(key.sql for key in keys)))
     if dice.chance(0.5):
-        clauses.append(optional("HAVING {}", condition(groups)))
+        counted = replace(groups, own=(Operand("CAST(count(*) AS int)", "int"),))
+        clauses.append(optional("HAVING {}", condition(dice.choice([groups, groups, counted]))))
     if dice.chance(0.15):
         groups = _with_windows(groups, [key.sql for key in keys])
     return words("SELECT", items(groups, columns), "FROM", origin.sql, *clauses)

@@ -147,6 +147,8 @@ class Topic(NamedTuple):
     key_share: float = 0
     orphan_share: float = 0
     index_count: int = 2
+    # A script has integers, booleans and two of these.
+    types: tuple = tuple(name for name in TYPES if name not in ("int", "bool"))
 
 
 TOPICS = {
@@ -154,7 +156,7 @@ TOPICS = {
     "joins": Topic(_join),
     "groups": Topic(_group),
     "changes": Topic(_change, key_share=0.2),
-    "upserts": Topic(_upsert, query_depth=0, index_count=3),
+    "upserts": Topic(_upsert, query_depth=0, index_count=3, types=("text", "json", "array")),
     "cascades": Topic(_change, key_share=1, index_count=1),
     "migrations": Topic(_migration, query_depth=0, key_share=0.7, index_count=1),
     "orphans": Topic(_references, query_depth=0, key_share=1, orphan_share=0.8, index_count=1),
@@ -187,7 +189,7 @@ def generate(topic_name, seed):
     """Return the transactions of a script. It has few types and tables, so that its statements meet its indexes."""
     topic = TOPICS[topic_name]
     dice = Dice(f"{topic_name} {seed}")
-    types = ("int", "bool", *dice.sample([name for name in TYPES if name not in ("int", "bool")], 2))
+    types = ("int", "bool", *dice.sample(topic.types, 2))
     tables = [definitions.new_table(dice, name, types) for name in definitions.TABLE_NAMES[: dice.randint(1, 3)]]
     scope = Scope(dice, types, tuple(tables), query_depth=topic.query_depth)
     steps = _schema(scope, topic)
