@@ -48,3 +48,15 @@ def test_the_batches_of_a_bulk_insert_are_parsed_once(site):
         site.rows(text, *range(2100, 4200))
     assert parser.call_count == 0
     assert site.rows("SELECT count(DISTINCT n) FROM batches") == [(4200,)]
+
+
+def test_a_view_of_an_earlier_release_compares_its_own_aggregate(site):
+    site.rows("CREATE TABLE t (n int); INSERT INTO t VALUES (1), (1), (2)")
+    site.plain.execute(
+        'CREATE VIEW "v" /*pg {"name":"v","kind":"view","columns":[{"name":"n","type":["int4",[]]}],'
+        '"query":"SELECT n FROM t GROUP BY n HAVING count(*) >= ALL (SELECT 2)"}*/ ("n") AS SELECT n FROM t GROUP BY n'
+        " HAVING (SELECT CASE max(coalesce(2 * (_0 = 0), 1)) WHEN 2 THEN 0 WHEN 1 THEN NULL ELSE 1 END"
+        " FROM (SELECT (count(*) >= _0) AS _0 FROM (SELECT 2 AS _0)))"
+    )
+    site.rows("CREATE VIEW around AS SELECT * FROM v")
+    assert site.rows("SELECT * FROM v") == site.rows("SELECT * FROM around") == [(1,)]

@@ -131,3 +131,20 @@ def test_the_comparison_finds_a_wrong_conversion(site, monkeypatch):
 def test_a_time_that_raw_sql_has_stored_with_its_offset_is_read(site):
     site.plain.executescript("CREATE TABLE t (a datetime); INSERT INTO t VALUES ('2020-01-01 10:00:00+02:00')")
     assert site.rows("SELECT a FROM t") == [(datetime(2020, 1, 1, 8, tzinfo=UTC),)]
+
+
+@pytest.mark.parametrize(("kind", "whole"), [(sa.DateTime(), datetime(2020, 1, 1)), (sa.Time(), time(9))])
+def test_the_old_dialect_compares_whole_seconds_after_an_upgrade(site, kind, whole):
+    table, _ = filled(site, kind, [whole, whole.replace(microsecond=1)])
+    a = table.c.a
+    exactly = a.between(whole, whole)
+    conditions = [a == whole, a != whole, a >= whole, a > whole, a <= whole, a < whole, exactly, ~exactly]
+
+    def found():
+        with connected(site, "sqlite+quorate") as old:
+            return [old.scalars(sa.select(table.c.id).where(one)).all() for one in conditions]
+
+    before = found()
+    with connected(site, "quorate") as new:
+        upgrade_tables(new, table.metadata)
+    assert found() == before == [[1], [2], [1, 2], [2], [1], [], [1], [2]]

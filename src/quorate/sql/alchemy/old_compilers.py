@@ -11,6 +11,7 @@ from sqlalchemy import (
     Column,
     ColumnClause,
     ColumnElement,
+    DateTime,
     Float,
     Function,
     FunctionFilter,
@@ -21,6 +22,7 @@ from sqlalchemy import (
     Numeric,
     Over,
     Select,
+    Time,
     TypeCoerce,
     UnaryExpression,
     func,
@@ -38,6 +40,15 @@ _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", oper
                                     operators.floordiv: "/", operators.mod: "mod"}  # fmt: skip
 _FROM_BELOW: Final = (operators.eq, operators.between_op, operators.gt, operators.ge)
 _FROM_ABOVE: Final = (operators.eq, operators.between_op, operators.lt, operators.le)
+# SQLAlchemy writes a whole second with six zeros, and an upgraded table stores it without. `>` and `<=` hold for both.
+_TIME_COMPARISONS: Final[dict[object, str]] = {
+    operators.eq: "{0} IN ({1}, replace({1}, '.000000', ''))",
+    operators.ne: "{0} NOT IN ({1}, replace({1}, '.000000', ''))",
+    operators.ge: "{0} >= replace({1}, '.000000', '')",
+    operators.lt: "{0} < replace({1}, '.000000', '')",
+    operators.between_op: "{0} BETWEEN replace({1}, '.000000', '') AND {2}",
+    operators.not_between_op: "{0} NOT BETWEEN replace({1}, '.000000', '') AND {2}",
+}
 
 
 class _Arithmetic(Enum):
@@ -212,8 +223,22 @@ class OldCompiler(SQLiteCompiler):
             addition_count=addition_count,
         ).text
 
+    def _time_comparison(self, comparison: Any, options: dict[str, Any]) -> str | None:
+        """Return a comparison of a time with parameters, which holds before and after an upgrade."""
+        template = _TIME_COMPARISONS.get(comparison.operator)
+        if template is None or self._arithmetic(options) is not _Arithmetic.FUNCTIONS:
+            return None
+        bounds = [comparison.right]
+        if comparison.operator in (operators.between_op, operators.not_between_op):
+            bounds = comparison.right.clauses
+        if not all(isinstance(one, BindParameter) and isinstance(_type_of(one), DateTime | Time) for one in bounds):
+            return None
+        return template.format(*(self.process(one, **options) for one in (comparison.left, *bounds)))
+
     def visit_binary(self, binary: Any, **options: Any) -> Any:  # type: ignore[override]
         """Return an operation."""
+        if comparison := self._time_comparison(binary, options):
+            return comparison
         text = self._calculation(binary, super().visit_binary, options)
         near = self._near(binary, options)
         return f"({text} AND {near})" if near else text

@@ -10,7 +10,8 @@ from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Rows, Scope
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
-from quorate.sql.typed.volatility import volatility_of_view
+from quorate.sql.typed.tree_search import walk
+from quorate.sql.typed.volatility import nodes_of_view, volatility_of_view
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import INT8, sql_error
 
@@ -103,7 +104,7 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
                 source.original = scope.unit.relations.relation(folded(name))
             return text, source
     relation, text = stored_table(item, scope)
-    if relation.query and (rows := _view_with_effects(item, relation, scope)):
+    if relation.query and (rows := _expanded_view(item, relation, scope)):
         columns = with_names(rows.columns, [one.name for one in relation.columns.values()])
         return _derived(f"({rows.subquery()})", columns, alias, scope, is_hidden=is_hidden)
     qualifier = alias
@@ -126,13 +127,25 @@ def _would_capture(item: nodes.FromItem, alias: str, scope: Scope) -> bool:
     return folded(alias) in scope.outer_qualifiers
 
 
-def _view_with_effects(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows | None:
-    """Compile a view as a subquery if it has effects. The query around it decides for which rows they happen."""
+def _quantifies_call(node: object) -> bool:
+    if not isinstance(node, nodes.Quantified) or node.is_membership:
+        return False
+    return any(isinstance(one, nodes.FunctionCall) for one in walk(node.left))
+
+
+def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows | None:
+    """Compile a view as a subquery if its stored text is not enough.
+
+    The query around a view decides for which rows its effects happen. And for `count(*) >= ALL (...)`, the release
+    f88801c7 has stored a text that counts the rows of the wrong query.
+    """
     unit = scope.unit
     assert unit.relations is not None, "the view was found there"
     volatility = volatility_of_view(view, unit.relations)
     unit.facts.note_mark(item, Mark(volatility))
-    if Role.EFFECT not in volatility or unit.is_stored:  # a definition has to follow later changes of the view
+    if unit.is_stored:  # a definition has to follow later changes of the view
+        return None
+    if Role.EFFECT not in volatility and not any(map(_quantifies_call, nodes_of_view(view, unit.relations))):
         return None
     rows = _subquery(item, Parser(view.query).query(), scope, None)
     if len(rows.columns) != len(view.columns):  # its * has got more columns

@@ -2,7 +2,7 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role, volatility_of
@@ -18,20 +18,26 @@ from quorate.sqlcore import folded
 def volatility_of_view(view: Relation, relations: Relations) -> Role:
     """Return the roles of the volatile functions in a view, and in the views that it names."""
     roles = Role.NONE
+    for node in nodes_of_view(view, relations):
+        if isinstance(node, nodes.FunctionCall):
+            roles |= volatility_of(folded(node.name))
+    return roles
+
+
+def nodes_of_view(view: Relation, relations: Relations) -> Iterator[object]:
+    """Yield the nodes in the source of a view, and in those of the views that it names."""
     waiting = [view]
     seen = {folded(view.name)}
     while waiting:
         # The compiled text of a view keeps working if only the release that defined it can parse its source.
         with contextlib.suppress(sqlite3.ProgrammingError, sqlite3.NotSupportedError):
             for node in walk(Parser(waiting.pop().query).query()):
+                yield node
                 match node:
-                    case nodes.FunctionCall(name):
-                        roles |= volatility_of(folded(name))
                     case nodes.FromItem(str(name)) if folded(name) not in seen:
                         seen.add(folded(name))
                         if (inner := relations.relation(folded(name))) and inner.query:
                             waiting.append(inner)
-    return roles
 
 
 def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:
