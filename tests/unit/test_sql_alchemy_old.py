@@ -150,6 +150,25 @@ def test_old_tables_work_through_the_new_dialect_before_and_after_their_upgrade(
         old.execute(sa.insert(Line).values(name="too long"))
 
 
+def test_a_list_of_times_finds_whole_seconds_before_and_after_an_upgrade(old, new):
+    table = sa.Table("t", sa.MetaData(), sa.Column("n", sa.Integer), sa.Column("at", sa.DateTime, index=True))
+    times = [datetime.fromisoformat(f"2026-01-01 12:00:0{end}") for end in ("0", "0.5", "1")]
+    table.create(old)
+    old.execute(table.insert(), [{"n": n, "at": at} for n, at in enumerate([*times, None])])
+
+    def found():
+        tests = [test(some) for some in (times[:2], []) for test in (table.c.at.in_, table.c.at.not_in)]
+        return [sorted(old.scalars(select(table.c.n).where(one))) for one in tests]
+
+    assert found() == [[0, 1], [2], [], [0, 1, 2, 3]]
+    old.commit()
+    with new.begin():
+        upgrade_tables(new, table.metadata)
+    assert found() == [[0, 1], [2], [], [0, 1, 2, 3]]
+    sa.event.listen(old, "before_cursor_execute", lambda *a: (f"EXPLAIN QUERY PLAN {a[2]}", a[3]), retval=True)
+    assert "SCAN" not in str(old.execute(select(table.c.n).where(table.c.at.in_(times))).all())
+
+
 def test_a_union_needs_no_order(old):
     assert sorted(old.scalars(sa.union(select(2), select(1)))) == [1, 2]
 

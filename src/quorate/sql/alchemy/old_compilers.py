@@ -48,7 +48,12 @@ _TIME_COMPARISONS: Final[dict[object, str]] = {
     operators.lt: "{0} < replace({1}, '.000000', '')",
     operators.between_op: "{0} BETWEEN replace({1}, '.000000', '') AND {2}",
     operators.not_between_op: "{0} NOT BETWEEN replace({1}, '.000000', '') AND {2}",
+    # The last part decides, also for an empty list. The one before it lets an index find the rows.
+    operators.in_op: "({0} IN {1} OR {0} IN {short} AND ({0}) || '.000000' IN {1})",
+    operators.not_in_op: "({0} NOT IN {1} AND ({0}) || '.000000' NOT IN {1})",
 }
+# At the end of the placeholder of a list, this makes SQLAlchemy wrap each item, as it does for a `bind_expression`.
+_EACH_SHORTENED: Final = "~~replace((~~REPL~~), '.000000', '')~~])"
 
 
 class _Arithmetic(Enum):
@@ -233,7 +238,12 @@ class OldCompiler(SQLiteCompiler):
             bounds = comparison.right.clauses
         if not all(isinstance(one, BindParameter) and isinstance(_type_of(one), DateTime | Time) for one in bounds):
             return None
-        return template.format(*(self.process(one, **options) for one in (comparison.left, *bounds)))
+        texts = [self.process(one, **options) for one in (comparison.left, *bounds)]
+        if (
+            bounds[0].expanding and bounds[0].type.dialect_impl(self.dialect)._has_bind_expression
+        ):  # it has its own form
+            return None
+        return template.format(*texts, short=texts[1].removesuffix("])") + _EACH_SHORTENED)
 
     def visit_binary(self, binary: Any, **options: Any) -> Any:  # type: ignore[override]
         """Return an operation."""
