@@ -113,6 +113,10 @@ def _lock(scope):
     dice = scope.dice
     steps = [Step(dice.choice([changes.change, effects.locking_query])(scope)) for _ in dice.times(1, 2)]
     mode = dice.choice(effects.LOCK_MODES)
+    # When a row is written twice, PostgreSQL checks its unchanged key again, and so locks its parent FOR KEY SHARE.
+    # Quorate does not; the manual lists this difference. Only FOR UPDATE conflicts with that lock.
+    if len(steps) > 1 and mode == "UPDATE":
+        mode = "NO KEY UPDATE"
     probes = [Step(f"SELECT id FROM {table.name} FOR {mode} SKIP LOCKED", Role.PROBE) for table in scope.tables]
     return [Transaction(_with_savepoint(dice, steps) + probes, "ROLLBACK")]
 
