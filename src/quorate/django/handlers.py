@@ -19,13 +19,14 @@ from typing import Any, Final, TypeVar
 from django.db import close_old_connections, connections, transaction
 
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts, handler_calls
+from quorate.services import attempts, handler_calls, running_loop
 from quorate.sql import _joined_sources
 
 log = logging.getLogger("quorate.workers")
 
 T = TypeVar("T")
 
+_NOT_ASYNCHRONOUS: Final = "`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it"
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
 _OWN_STATE: Final = (
     "connection",
@@ -46,7 +47,7 @@ def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Call
         result = function(*args, **options)
         if inspect.iscoroutine(result):
             result.close()
-            raise UsageError("`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it")
+            raise UsageError(_NOT_ASYNCHRONOUS)
         return result
 
     return call
@@ -104,7 +105,10 @@ def _declared_block(function: object, block: Any) -> Any:
 
 def _entered(block: Any) -> contextlib.AbstractContextManager[None]:
     handler = handler_calls.running.get()
-    return _block_of_handler(block, handler.blocks.get(block) if handler else None, is_required=False)
+    above = handler.blocks.get(block) if handler else None
+    if above is not None and running_loop() is not None:  # from Python 3.15 on, the block is entered in the coroutine
+        raise UsageError(_NOT_ASYNCHRONOUS)
+    return _block_of_handler(block, above, is_required=False)
 
 
 @contextlib.contextmanager
