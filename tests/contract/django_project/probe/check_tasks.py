@@ -146,7 +146,9 @@ class Workers(TransactionTestCase):
         result = tasks.divide.enqueue(0)
         with working():
             (error,) = finished(result).errors
-            assert events == list(zip(order, ["READY", "RUNNING", "FAILED"], strict=True))
+        # Only now, because the last signal follows the stored failure.
+        assert events == list(zip(order, ["READY", "RUNNING", "FAILED"], strict=True))
+        with working():
             assert finished(tasks.return_object.enqueue()).errors[0].exception_class is TypeError
         assert (result.status, error.exception_class) == ("FAILED", ZeroDivisionError)
         assert "return 1 / by" in error.traceback
