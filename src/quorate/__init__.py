@@ -11,7 +11,6 @@ Example:
 import sys
 from typing import TYPE_CHECKING, Any
 
-from quorate import shutdown
 from quorate.moved import OldPaths
 from quorate.version import __version__
 

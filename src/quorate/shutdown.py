@@ -7,7 +7,7 @@ When the main thread returns, Python takes three steps:
 3. It calls the functions of `atexit`, the newest first.
 
 A program may use its database in each of them. So `LastingPool` and the threads of `runtime` survive the first step,
-and we close after the third. `import quorate` loads this module, so that it is registered before the third.
+and we close after the third.
 """
 
 import atexit
