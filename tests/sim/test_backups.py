@@ -18,7 +18,7 @@ from quorate.client import RangeKeyspace, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, Refused, Unreachable, UsageError
 from quorate.lab.campaigns import SimCluster
-from quorate.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark
+from quorate.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark, unarchived
 from quorate.server.ranges import retention
 from quorate.sim import World, make_env
 from quorate.storage import MemoryBase
@@ -158,6 +158,7 @@ async def test_a_flush_is_undone_although_checkpoints_cut_the_log(bed: Bed, opti
 @simulated(node_count=1)
 async def test_gaps_are_reported_and_never_bridged(bed: Bed, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exports, "_RECENT_BYTES_MAX", 1_000)
+    monkeypatch.setattr(unarchived, "DISK_SHARE", 0)
     async with bed.following():
         early = await bed.run("INCR a")
     assert sum(not one.row_count for one in bed.repository.segments()) == 1, "idle time adds no objects"

@@ -1,6 +1,7 @@
 """Writes backups and the committed log of a running cluster to a repository."""
 
 import asyncio
+import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
@@ -9,7 +10,11 @@ from typing import Final
 
 import msgspec
 
+from quorate.backups.expiry import remove_expired
 from quorate.backups.images import add_backup, readable, store_pairs
+from quorate.backups.log_pieces import pieces_after
+from quorate.backups.objects import Unreadable
+from quorate.backups.pacing import ClusterTime, Stopwatch, is_own_report, quiet_s
 from quorate.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.backups.source import Relay, Source
 from quorate.backups.tails import Tails
@@ -22,6 +27,8 @@ from quorate.kernel.errors import (
     Fenced,
     HistoryCollected,
     OperationError,
+    QuorateError,
+    Refused,
     TooLarge,
     Unreachable,
     UsageError,
@@ -33,12 +40,15 @@ from quorate.store import decisions, range_calls
 _REPORT_INTERVAL_US: Final = 60_000_000
 _RETRY_S: Final = 30.0
 _INVENTORY_INTERVAL_S: Final = 300
+# Where requests cost money: the time between two inventories, and between two checks while the cluster is idle.
+_METERED_INTERVAL_S: Final = 3_600
+_GAP_SHOWN_S: Final = 3_600
 
 
 class Archiver:
     """Copies one cluster to one repository. With `keep_s`, it prunes after each backup.
 
-    `follow` calls `on_outcome` with "log" or "backup", and the reason if that has failed.
+    `follow` calls `on_outcome` with "log", "backup", "prune" or "gap", and the reason if that is a problem.
     """
 
     def __init__(
@@ -53,7 +63,6 @@ class Archiver:
         # Set while there is a backup, and the log continues it.
         self.is_following = asyncio.Event()
         self._on_outcome = on_outcome
-        self._executor = executor
         self._repository = repository
         self._report = report
         self._keep_s = keep_s
@@ -67,6 +76,14 @@ class Archiver:
         self._begun: dict[str, Segment] = {}
         # The archived rows that the nodes were not told about, besides the entries that tell them.
         self._untold_count = 0
+        clock = executor.env.clock
+        self._time = ClusterTime(clock)
+        self._published_us = 0
+        self._tested_us = 0
+        self._since_check = Stopwatch(clock)
+        self._since_gap = Stopwatch(clock)
+        # Runs from a complete round that has found no changes.
+        self._since_idle_round = Stopwatch(clock)
         self._is_hurried = asyncio.Event()
         self._on_archived: Callable[[], None] | None = None
 
@@ -87,16 +104,35 @@ class Archiver:
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
+        backup = await self._add(is_full=is_full)
+        if self._keep_s is not None:
+            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
+        return backup
+
+    async def _add_and_try_to_prune(self) -> None:
+        backup = await self._add(is_full=False)
+        if self._keep_s is None:
+            return
+        try:
+            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
+        except (QuorateError, OSError) as cause:
+            self._report(f"warning: old backups were not removed: {cause}")
+            self._on_outcome("prune", str(cause))
+        else:
+            self._on_outcome("prune", "")
+
+    async def _add(self, *, is_full: bool) -> Backup:
         async with self._lock:
             with closing(self._source):
                 try:
                     backup = self._newest = await self._create(is_full=is_full)
                 finally:
                     self._begun = {}
+                self._time.has_gone_back = False
+                self._time.note(backup.cluster.time_us)
                 self._report(str(backup))
+                self._look_for_test(backup.cluster)
                 await self._publish(self._source, "backup", backup.cluster.time_us)
-        if self._keep_s is not None:
-            self._repository.prune(backup.cluster.time_us - round(self._keep_s * 1e6))
         return backup
 
     async def _create(self, *, is_full: bool) -> Backup:
@@ -169,11 +205,24 @@ class Archiver:
         image.meta = self._source.meta
         return image
 
-    async def _publish(self, source: Source, name: str, time_us: int) -> None:
-        """Pass a time to the nodes for their metrics, together with that of the last restore test."""
-        times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._repository.highest("tested") // 1_000)
+    def _look_for_test(self, cluster: exports.Description) -> None:
+        with suppress(OSError):  # only a metric needs it
+            self._tested_us = self._repository.tested_us(cluster.time_us)
+
+    async def _publish(self, source: Source, name: str, time_us: int, heads: Iterable[Segment] = ()) -> None:
+        """Pass a time and that of the last restore test to the nodes, and let them release the log before `heads`."""
+        times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._tested_us // 1_000)
+        positions = {head.part: head.position for head in heads}
+
+        async def tell(at: Address) -> None:
+            if positions:
+                with suppress(Refused):  # by version 0.3.0
+                    await source.ask(at, "DONE", source.history, *times, "backup:archived", json.dumps(positions))
+                    return
+            await source.ask(at, "DONE", source.history, *times)
+
         try:
-            await source.on_any(lambda at: source.ask(at, "DONE", source.history, *times))
+            await source.on_any(tell)
         except OperationError as cause:
             self._report(f"warning: the metrics of the nodes were not updated: {cause}")
 
@@ -190,7 +239,7 @@ class Archiver:
             tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
             try:
                 if self._newest is None:
-                    await self.create()
+                    await self._add_and_try_to_prune()
                 self._report(f"archiving the log every {interval_s:g} s")
                 tasks.append(asyncio.create_task(self._schedule(next_backup)))
                 await asyncio.gather(*tasks)
@@ -199,16 +248,17 @@ class Archiver:
                     task.cancel()
 
     async def _schedule(self, next_backup: Callable[[float], float]) -> None:
+        inventory_s = _METERED_INTERVAL_S if self._repository.is_metered else _INVENTORY_INTERVAL_S
         for second in count(1):
             await asyncio.sleep(1)
-            if second % _INVENTORY_INTERVAL_S == 0:
+            if second % inventory_s == 0:
                 self._take_inventory()
             newest, key = self._newest, self._repository.keys.current
             due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
-            if due_s <= self._executor.env.clock.wall_ns() / 1e9:
+            if due_s <= self._time.now_s() or self._time.has_gone_back:
                 try:
                     self._source.addresses = list(self._log_source.addresses)
-                    await self.create()
+                    await self._add_and_try_to_prune()
                 except (OperationError, Corrupt, OSError) as cause:
                     self._report(f"warning: {cause}; the next attempt is in {_RETRY_S:g} s")
                     self._on_outcome("backup", str(cause))
@@ -219,26 +269,30 @@ class Archiver:
     def _take_inventory(self) -> None:
         """Make a backup due if files were deleted, as by the expiry rule of a bucket. The later log is of no use."""
         try:
-            with suppress(OSError, UsageError):  # `_archive` notices an absent repository
-                Timeline(self._repository).require_complete()
-        except Corrupt as cause:
+            Timeline(self._repository).require_complete()
+        except (Corrupt, Unreadable) as cause:
             self._report(f"warning: a new backup begins, because the last one cannot be restored: {cause}")
             self._newest = None
+        except (OSError, UsageError):
+            self._since_idle_round.forget()  # the next round reports an absent repository
+            self._since_check.forget()
 
     async def _archive(self, interval_s: float) -> None:
-        source, heads, published_us = self._log_source, self._ends(), 0
+        heads = self._ends()
+        self._since_gap.start()  # the previous archiver may just have reported one
+        if self._newest is not None:
+            dates = [head.time_us for head in heads.values() if is_group(head.part)]
+            self._time.note(max([self._newest.cluster.time_us, *dates]))
         while True:
             on_archived, self._on_archived = self._on_archived, None
             self._is_hurried.clear()
             try:
-                self._repository.claim(cluster := await source.describe())
-                if await self._poll(cluster, heads):
+                if await self._round(heads):
                     self.is_following.set()
-                    if self._untold_count > 0 or abs(cluster.time_us - published_us) > _REPORT_INTERVAL_US:
-                        self._untold_count = -1
-                        await self._publish(source, "backup_log", published_us := cluster.time_us)
                     if on_archived is not None:
                         on_archived()
+                    if not self._since_gap.is_within(_GAP_SHOWN_S):
+                        self._on_outcome("gap", "")
                 else:
                     self.is_following.clear()
                 self._on_outcome("log", "")
@@ -252,12 +306,60 @@ class Archiver:
                 async with asyncio.timeout(interval_s):
                     await self._is_hurried.wait()
 
-    async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
-        """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""
+    async def _round(self, heads: dict[str, Segment]) -> bool:
+        """Archive what is new; return whether a backup and the log now hold everything."""
+        cluster = await self._log_source.describe()
+        self._time.note(cluster.time_us)
+        is_idle = self._repository.is_metered and await self._is_idle(cluster, heads)
+        if is_idle and self._since_idle_round.is_within(quiet_s(cluster)):
+            return True
+        self._since_idle_round.forget()
+        if not (is_idle and self._since_check.is_within(_METERED_INTERVAL_S)):
+            await self._check_repository(cluster, heads)
+            self._look_for_test(cluster)
+            self._since_check.start()
+        if not await self._poll(cluster, heads):
+            return False
+        if self._untold_count <= 0:
+            self._since_idle_round.start()
+        if self._untold_count > 0 or abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US:
+            self._untold_count = -1
+            self._published_us = cluster.time_us
+            await self._publish(self._log_source, "backup_log", cluster.time_us, heads.values())
+        return True
+
+    async def _is_idle(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Return whether nothing has changed in the last round or since. This asks only the nodes."""
+        if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
+            return False
+        if self._untold_count > 0 or (cluster.needs_cut and self._lacks_cut):
+            return False
+        if not self._since_idle_round.is_within(_METERED_INTERVAL_S):
+            return False
+        try:
+            for part, start in _starts(self._newest).items():
+                if await self._log_source.on_any(partial(self._has_changes, heads.get(part, start))):
+                    return False
+        except OperationError:  # the round deals with it
+            return False
+        return True
+
+    async def _has_changes(self, head: Segment, at: Address) -> bool:
+        view = await self._log_source.open_log(at, head.part, head.position, head.checksum)
+        async for _number, row in self._log_source.pairs(at, view):
+            if not (is_group(head.part) and is_own_report(row)):
+                return True
+        return False
+
+    async def _check_repository(self, cluster: exports.Description, heads: dict[str, Segment]) -> None:
+        self._repository.claim(cluster)
         if self._newest and self._repository.highest("backups") < self._newest.number:
             self._report("warning: backups were removed from the repository, or it is no longer mounted")
             self._newest = None
             heads.clear()
+
+    async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""
         if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
             self._newest = None
             # Otherwise the log of a busy cluster would have its next gap before a long backup ends.
@@ -289,17 +391,24 @@ class Archiver:
     async def _extend(self, starts: Iterable[Segment], heads: dict[str, Segment]) -> None:
         for start in starts:
             part = start.part
-            head = heads.get(part, start)
             try:
-                heads[part] = await self._log_source.on_any(partial(self._segment, head))
+                await self._log_source.on_any(partial(self._copy, start, heads))
             except (HistoryCollected, TooLarge) as cause:
-                self._report(f"warning: gap in the log of {part} after {to_date(head.time_us)}: {cause}")
-                heads.pop(part, None)
+                head = heads.get(part, start)
+                gap = f"{part} after {to_date(head.time_us)}: {cause}"
+                self._report(f"warning: gap in the log of {gap}")
+                if heads.pop(part, None) is not None:  # otherwise the archive only begins
+                    self._on_outcome("gap", gap)
+                    self._since_gap.start()
                 if start.position <= head.position:
                     self._newest = None
 
-    async def _segment(self, head: Segment, at: Address) -> Segment:
-        view, rows = await self._log_source.log(at, head.part, head.position, head.checksum)
+    async def _copy(self, start: Segment, heads: dict[str, Segment], at: Address) -> None:
+        head = heads.get(start.part, start)
+        async for view, rows in pieces_after(head, self._log_source, at):
+            head = heads[start.part] = self._store(head, view, rows)
+
+    def _store(self, head: Segment, view: exports.Opened, rows: list[msgspec.Raw]) -> Segment:
         self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
         # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
         since = head.position if head.row_count else head.since
@@ -307,7 +416,7 @@ class Archiver:
         writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
         self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
         if not head.row_count and head != segment:
-            self._repository.objects.delete(str(head))
+            self._repository.discard([str(head)])
         self._untold_count += len(rows)
         return segment
 

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Final
 
+from quorate.backups.objects import Unreadable
 from quorate.backups.repository import Backup, Change, Digest, Image, Pair, Repository, is_group
 from quorate.kernel.errors import Corrupt
 from quorate.store import range_calls
@@ -12,10 +13,10 @@ LAYER_COUNT_MAX: Final = 32
 
 
 def readable(repository: Repository, number: int, report: Callable[[str], None]) -> Backup | None:
-    """Return a backup; None if the number is 0, or after a warning if it is damaged."""
+    """Return a backup; None if the number is 0, or after a warning if it cannot be read."""
     try:
         return repository.backup(number) if number else None
-    except Corrupt as cause:
+    except (Corrupt, Unreadable) as cause:
         report(f"warning: {cause}")
         return None
 
@@ -26,10 +27,10 @@ async def add_backup(
     save: Callable[[list[Image]], Awaitable[Backup]],
     report: Callable[[str], None],
 ) -> Backup:
-    """Store the backup that `save` builds on the images of a parent, unless those are damaged or have another key."""
+    """Store the backup that `save` builds on the images of a parent, unless it is unreadable or has another key."""
     try:
         backup = await save(parent.images if parent and parent.key == repository.keys.current else [])
-    except Corrupt as cause:
+    except (Corrupt, Unreadable) as cause:
         report(f"warning: {cause}; saving a full backup")
         backup = await save([])
     backup.key = repository.keys.current

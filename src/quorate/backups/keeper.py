@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
@@ -96,7 +97,10 @@ class _Keeper:
         every_s = self._settings.seconds("test_every")
         while True:
             await archiver.is_following.wait()
-            if 0 < (left_s := repository.highest("tested") / 1e6 + every_s - time.time()) <= every_s:
+            tested_us = 0
+            with suppress(OSError):  # the test reports it
+                tested_us = repository.tested_us(time.time_ns() // 1_000)
+            if (left_s := tested_us / 1e6 + every_s - time.time()) > 0:
                 self._note("test", "")
                 await asyncio.sleep(left_s)
             with archiver.testing():

@@ -3,13 +3,17 @@
 import os
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from quorate.backups.bucket import Bucket
 from quorate.kernel.errors import UsageError
 from quorate.runtime import sync_directory
+
+
+class Unreadable(OSError):
+    """An object cannot be read, although it may exist."""
 
 
 class Objects(Protocol):
@@ -31,7 +35,7 @@ class Objects(Protocol):
 def open_objects(location: str) -> Objects:
     """Return the objects in a directory or below s3://bucket/prefix."""
     if location.startswith("s3://"):
-        return _Bucket(location)
+        return Bucket(location)
     if "://" in location or not location:
         raise UsageError(f"a repository is a directory or s3://bucket/prefix, got {location!r}")
     return _Directory(Path(location))
@@ -43,11 +47,11 @@ class _Directory:
 
     def create(self, name: str, data: bytes) -> bool:
         path, unfinished = self._root / name, self._root / "unfinished"
-        for folder in (self._root, unfinished, path.parent):
-            if not folder.is_dir():
-                folder.mkdir(0o700, parents=True, exist_ok=True)
-                sync_directory(folder.parent)
+        self._root.parent.mkdir(parents=True, exist_ok=True)
+        _make_folder(unfinished)
+        _make_folder(path.parent)
         with tempfile.NamedTemporaryFile(dir=unfinished, prefix=f"{time.time_ns() // 1_000}-") as file:
+            _hand_over(file.fileno(), self._root)
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -71,38 +75,21 @@ class _Directory:
         (self._root / name).unlink(missing_ok=True)
 
 
-class _Bucket:
-    def __init__(self, url: str) -> None:
-        try:
-            from obstore import exceptions, store
-        except ImportError as cause:
-            raise UsageError("s3:// needs the package obstore: install Quorate with the extra 's3'") from cause
-        self._url, self._errors = url, exceptions
-        with self._translated():
-            self._store = store.S3Store.from_url(url)
+def _hand_over(new: Path | int, parent: Path) -> None:
+    """Give what root has created to the owner of its folder. Otherwise the nodes could not read it."""
+    if os.geteuid() != 0:
+        return
+    owner = parent.stat()
+    with suppress(OSError):  # a network file system may decide on owners itself
+        if isinstance(new, Path):
+            os.lchown(new, owner.st_uid, owner.st_gid)
+        else:
+            os.fchown(new, owner.st_uid, owner.st_gid)
 
-    @contextmanager
-    def _translated(self) -> Iterator[None]:
-        try:
-            yield
-        except self._errors.BaseError as cause:
-            reason = " ".join(str(cause).partition("Debug source")[0].split())
-            raise OSError(f"{self._url}: {reason}. Check the bucket and the AWS_* variables") from cause
 
-    def create(self, name: str, data: bytes) -> bool:
-        with self._translated(), suppress(self._errors.AlreadyExistsError):
-            self._store.put(name, data, mode="create")
-            return True
-        return False
-
-    def read(self, name: str) -> bytes:
-        with self._translated():
-            return bytes(self._store.get(name).bytes())
-
-    def names(self, folder: str) -> list[str]:
-        with self._translated():
-            return [one["path"].removeprefix(f"{folder}/") for one in self._store.list(folder).collect()]
-
-    def delete(self, name: str) -> None:
-        with self._translated(), suppress(FileNotFoundError):
-            self._store.delete(name)
+def _make_folder(folder: Path) -> None:
+    if not folder.is_dir():
+        _make_folder(folder.parent)
+        folder.mkdir(0o700, exist_ok=True)
+        _hand_over(folder, folder.parent)
+        sync_directory(folder.parent)

@@ -1,6 +1,7 @@
 """A repository: the backups and the archived log of one cluster.
 
     cluster/identity   name and history of the cluster
+    identity/HISTORY   empty; in S3, it tells the history while `cluster/identity` is in cold storage
     backups/N          a `Backup`, written after its blocks
     blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
     log/SEGMENT        rows of the committed log; the name is a `Segment`
@@ -21,7 +22,8 @@ Segments hold committed entries, so those of two runs may overlap but cannot dis
 import heapq
 import re
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from io import BytesIO
@@ -31,7 +33,9 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
-from quorate.backups.objects import Objects
+from quorate.backups.bucket import Bucket
+from quorate.backups.objects import Objects, Unreadable
+from quorate.backups.pacing import CLOCK_ERROR_US_MAX
 from quorate.backups.progress import Progress
 from quorate.backups.range_backup import Row
 from quorate.kernel.errors import Conflict, Corrupt, UsageError
@@ -50,6 +54,7 @@ SEALED_MAGIC: Final = b"quorate repository 3\n"
 _NO_KEY: Final = bytes(KEY_ID_BYTES)
 _SECRET: Final = ("backups/", "blocks/", "log/")
 _DAY_US: Final = 86_400_000_000
+_REFUSED_COUNT_MAX: Final = 20
 
 
 class Image(msgspec.Struct):
@@ -141,6 +146,8 @@ class Repository:
     ) -> None:
         self.progress = Progress(show)
         self.objects = objects
+        # Whether each request costs money.
+        self.is_metered = isinstance(objects, Bucket)
         self.keys = keys or KeyRing()
         # How many objects with data were read that are not encrypted.
         self.plain_count = 0
@@ -183,6 +190,8 @@ class Repository:
             data = self.objects.read(name)
         except FileNotFoundError:
             raise Corrupt(f"{name} is missing from the repository") from None
+        except OSError as cause:
+            raise Unreadable(f"{name} cannot be read: {cause}") from cause
         body = data[len(MAGIC) + 32 :]
         digest = sha256(name.encode() + body).digest()
         if not data.startswith((MAGIC + digest, PAGED_MAGIC + digest, SEALED_MAGIC + digest)):
@@ -196,6 +205,14 @@ class Repository:
 
     def claim(self, cluster: exports.Description) -> None:
         """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key."""
+        if not self.is_metered:
+            self._require_identity(cluster)
+        elif not self.objects.names("cluster") or self.objects.names("identity") != [cluster.history]:
+            self._require_identity(cluster)
+            self.write(f"identity/{cluster.history}", None)
+        self._require_newest_key()
+
+    def _require_identity(self, cluster: exports.Description) -> None:
         identity = "cluster/identity"
         if not self.objects.names("cluster"):
             self.write(identity, (cluster.name, cluster.history))
@@ -209,6 +226,8 @@ class Repository:
                 f"({cluster.history[:8]}); nothing was saved. A new or restored cluster needs a new repository, "
                 "and backups of stopped nodes need their own"
             )
+
+    def _require_newest_key(self) -> None:
         number, newest = max(self._numbered("keys"), default=(0, ""))
         if key_id := newest.partition("-")[2]:
             self.keys.require(key_id, "the repository")
@@ -223,14 +242,35 @@ class Repository:
         """Return the highest number in a folder, or 0."""
         return max(self._numbered(folder), default=(0, ""))[0]
 
-    def advance(self, folder: str, number: int) -> None:
-        """Add a number to a folder, and remove the lower ones."""
-        self.write(f"{folder}/{number}", None)
-        self._delete_below(folder, number)
+    def tested_us(self, now_us: int) -> int:
+        """Return the time of the last restore test, or 0. One in the future was dated by a wrong clock."""
+        return max((time for time, _ in self._numbered("tested") if time <= now_us + CLOCK_ERROR_US_MAX), default=0)
 
-    def _delete_below(self, folder: str, limit: int, kept: Iterable[str] = ()) -> None:
-        for name in sorted({name for number, name in self._numbered(folder) if number < limit}.difference(kept)):
-            self.objects.delete(f"{folder}/{name}")
+    def advance(self, folder: str, number: int) -> None:
+        """Add a number to a folder, and try to remove the lower ones."""
+        self.write(f"{folder}/{number}", None)
+        self.discard(self._below(folder, number))
+
+    def discard(self, names: Iterable[str]) -> None:
+        """Try to remove objects that do no harm if they stay."""
+        with suppress(OSError):
+            self._delete(names)
+
+    def _delete(self, names: Iterable[str]) -> None:
+        """Remove objects, and raise the first error afterwards. Give up if the storage seems to refuse all."""
+        errors: list[OSError] = []
+        for name in names:
+            try:
+                self.objects.delete(name)
+            except OSError as cause:
+                errors.append(cause)
+                if len(errors) >= _REFUSED_COUNT_MAX:
+                    break
+        if errors:
+            raise errors[0]
+
+    def _below(self, folder: str, limit: int, kept: Container[str] = ()) -> list[str]:
+        return [f"{folder}/{name}" for number, name in self._numbered(folder) if number < limit and name not in kept]
 
     def numbers(self) -> list[int]:
         """Return the numbers of the backups, oldest first. Raise UsageError if there are no backups."""
@@ -280,20 +320,34 @@ class Repository:
 
     def prune(self, before_us: int) -> int:
         """Remove what no restore to this time or a later one needs; return the number of removed backups."""
-        numbers, blocks = self.numbers(), set[str]()
-        for oldest in map(self.backup, reversed(numbers)):
-            blocks.update(oldest.blocks)
+        for oldest in self.newest_first():
             if oldest.cluster.time_us <= before_us:
                 break
-        self.advance("pruned", oldest.number)
-        self._delete_below("backups", oldest.number)
-        self._delete_below("blocks", numbers[-1] + 1, blocks)
-        self._delete_below("unfinished", before_us - _DAY_US)
-        positions = {image.part: image.position for image in oldest.logged}
+        return self.prune_below(oldest.number)
+
+    def prune_below(self, number: int) -> int:
+        """Remove the backups before one, and all that only they need; return how many those are."""
+        numbers = self.numbers()
+        kept = [one for one in numbers if one >= number]
+        blocks: set[str] = set()
+        positions: dict[str, int] = {}
+        for oldest in map(self.backup, reversed(kept)):
+            blocks.update(oldest.blocks)
+            positions.update({image.part: image.position for image in oldest.logged})
+        if self.highest("pruned") < oldest.number:
+            self.advance("pruned", oldest.number)
+        expired = self._below("backups", oldest.number)
+        unused = self._below("blocks", numbers[-1] + 1, blocks)
+        unused += self._below("unfinished", oldest.cluster.time_us - _DAY_US)
         for one in self.segments():
-            if one.time_us < oldest.cluster.time_us and one.position <= positions.get(one.part, one.position):
-                self.objects.delete(str(one))
-        return numbers.index(oldest.number)
+            start = positions.get(one.part, one.position)
+            if (one.position, one.time_us) < (start, oldest.cluster.time_us):
+                unused.append(str(one))
+        if expired:
+            self._delete(expired + unused)
+        else:  # only the remains of interrupted runs, which a login without the right to delete may leave
+            self.discard(unused)
+        return len(numbers) - len(kept)
 
 
 def overlay(*layers: Iterable[Change]) -> Iterator[Pair]:

@@ -70,6 +70,7 @@ def _create(
 def create(**values: Any) -> None:
     """Run `_create`; with --from, work without the login that it needs."""
     from quorate import backups
+    from quorate.backups.expiry import remove_expired
     from quorate.services import to_seconds
 
     if not values["sources"]:
@@ -79,7 +80,7 @@ def create(**values: Any) -> None:
     repository, sources = open_repository(values["location"], values["backup_key"]), list(map(Path, values["sources"]))
     backup = backups.back_up_stopped(sources, repository, echo, is_full=values["full"], is_partial=values["partial"])
     if keep_s is not None:
-        repository.prune(backup.cluster.time_us - round(keep_s * 1e6))
+        remove_expired(repository, backup.cluster.time_us, keep_s)
 
 
 @app.command()
@@ -154,10 +155,11 @@ def prune(
     location: RepositoryArgument, keep: Annotated[str, typer.Option(help=_KEEP)], backup_key: BackupKey = ""
 ) -> None:
     """Remove old backups and their log. The newest backup always stays."""
+    from quorate.backups.expiry import remove_expired
     from quorate.services import to_seconds
 
-    before_us = round((time.time() - to_seconds(keep, "--keep")) * 1e6)
-    echo(f"backups removed: {open_repository(location, backup_key).prune(before_us)}")
+    keep_s = to_seconds(keep, "--keep")
+    echo(f"backups removed: {remove_expired(open_repository(location, backup_key), time.time_ns() // 1_000, keep_s)}")
 
 
 @app.command()

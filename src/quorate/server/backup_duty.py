@@ -29,6 +29,9 @@ _KEEPER: Final = b"backup:keeper"
 _AWAITED: Final = b"backup:awaited"
 _PROBLEMS: Final = b"backup:problems"
 _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
+# These have a key of their own, because version 0.3.0 would show them for ever after a rollback.
+_SIDE_PROBLEMS: Final = b"backup:side-problems"
+_SIDE_FAILURES: Final = {"prune": "old backups were not removed", "gap": "a gap in the archived log was found"}
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
@@ -158,13 +161,14 @@ class BackupDuty:
             await self._members.run([b"DEL", _KEEPER])
 
     async def note(self, work: str, cause: str) -> None:
-        """Tell all nodes why the "log", a "backup" or the "test" has failed; without a cause, that it has succeeded."""
-        text = cause and f"{_FAILURES[work]} on node {self._own}: {cause[:1_000]}"
-        if text.encode() != (self._members.query([b"HGET", _PROBLEMS, work.encode()]) or b""):
+        """Tell all nodes why some work, such as "log", has failed; without a cause, that it has succeeded."""
+        key = _PROBLEMS if work in _FAILURES else _SIDE_PROBLEMS
+        text = cause and f"{(_FAILURES | _SIDE_FAILURES)[work]} on node {self._own}: {cause[:1_000]}"
+        if text.encode() != (self._members.query([b"HGET", key, work.encode()]) or b""):
             if text:
                 log.warning("%s", text)
             with suppress(QuorateError):
-                field = [_PROBLEMS, work.encode()]
+                field = [key, work.encode()]
                 await self._members.run([b"HSET", *field, text.encode()] if text else [b"HDEL", *field])
 
 
@@ -177,8 +181,9 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     if settings.repository:
         facts += [f"taken by node {keeper}"] if (keeper := _number(members, _KEEPER)) else []
         facts += [] if settings.key else ["not encrypted"]
-        if isinstance(problems := members.query([b"HVALS", _PROBLEMS]), list):
-            info.backup_problems = [one.decode() for one in problems if isinstance(one, bytes)]
+        for key in (_PROBLEMS, _SIDE_PROBLEMS):
+            if isinstance(problems := members.query([b"HVALS", key]), list):
+                info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
         info.counters["backup_problems"] = len(info.backup_problems)
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
 

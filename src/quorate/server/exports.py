@@ -7,7 +7,8 @@
     OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
     KEEP keyspace time         keeps a time of a keyspace in ranges readable for two minutes
-    DONE history (name ms)*    stores the times that all nodes report as metrics
+    DONE history (name ms)*    stores the times that all nodes report as metrics. With the name `backup:archived`, the
+                                 value is a JSON object: the position up to which each part is archived
 
 A part is `group.N` or `keyspace.NAME`. A position is a log index, or a commit time in a keyspace in ranges.
 The history is a random name that a cluster gets with its first backup and loses in a restore.
@@ -15,8 +16,10 @@ The history is a random name that a cluster gets with its first backup and loses
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from itertools import chain
 from types import SimpleNamespace
 from typing import Any, Final, cast
 from zlib import crc32
@@ -37,15 +40,18 @@ from quorate.server.part import KeyspacePart, Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.server.ranges.part import RangesPart
+from quorate.server.unarchived import Unarchived, memory_of
 from quorate.storage import chunks_of
 from quorate.store import OK, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
 
 _HISTORY: Final = b"backup:history"
+_ARCHIVED: Final = b"backup:archived"
 _CHUNK_BYTES: Final = 256 << 10
 _VIEW_COUNT_MAX: Final = 16
 _IDLE_TIMEOUT: Final = seconds(120)
 _RECENT_BYTES_MAX: Final = 64 << 20
-_ENTRY_OVERHEAD_BYTES: Final = 256
+# Old versions slow the ranges down, so they wait only this long for an archive that makes no progress.
+_VERSIONS_KEPT_FOR: Final = seconds(6 * 3_600)
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -90,29 +96,60 @@ class _Recent:
         self._replica = replica
         self._entries: OrderedDict[int, Entry] = OrderedDict()
         self._free_bytes = _RECENT_BYTES_MAX // replica.context.config.group_count
+        self._unarchived: Unarchived | None = None
         replica.on_committed = self._add
+
+    def keep_in(self, unarchived: Unarchived | None) -> None:
+        """Begin or cease to keep the entries on disk too."""
+        replica = self._replica
+        if unarchived is self._unarchived:
+            return
+        self._unarchived = unarchived
+        replica.on_checkpoint = None
+        if unarchived is not None:
+            replica.on_checkpoint = partial(unarchived.flush, replica.group_id)
+            unarchived.add(replica.group_id, self._in_memory(0, replica.machine.commit_index))
 
     def _add(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             self._entries[entry.index] = entry
-            self._free_bytes -= len(entry.payload) + _ENTRY_OVERHEAD_BYTES
+            self._free_bytes -= memory_of(entry)
         while self._free_bytes < 0 and self._entries:
-            self._free_bytes += len(self._entries.popitem(last=False)[1].payload) + _ENTRY_OVERHEAD_BYTES
+            self._free_bytes += memory_of(self._entries.popitem(last=False)[1])
+        if self._unarchived is not None:
+            self._unarchived.add(self._replica.group_id, entries)
 
-    def between(self, since: int, until: int) -> list[Entry] | None:
-        """Return the entries after one committed index up to another; None if one is missing."""
+    def _in_memory(self, since: int, until: int) -> list[Entry]:
+        """Return as many of the last entries of a span as follow each other."""
         held, found = self._replica.machine.held_entries(), []
-        for index in range(since + 1, until + 1):
+        for index in range(until, since, -1):
             place = index - held[0].index if held else -1
             entry = held[place] if 0 <= place < len(held) else self._entries.get(index)
             if entry is None or entry.index != index:
-                return None
+                break
             found.append(entry)
-        return found
+        return found[::-1]
+
+    def between(self, since: int, until: int) -> Iterator[Entry] | None:
+        """Return the entries after one committed index up to another; None if one is missing."""
+        newer = self._in_memory(since, until)
+        if since + len(newer) >= until:
+            return iter(newer)
+        if self._unarchived is None:
+            return None
+        older = self._unarchived.between(self._replica.group_id, since, until - len(newer))
+        return None if older is None else chain(older, newer)
 
     def checksum(self, index: int) -> int:
-        entries = self.between(index - 1, index)
-        return 1 + crc32(entries[0].payload) if entries else 0
+        with suppress(HistoryCollected):
+            for entry in self.between(index - 1, index) or ():
+                return checksum_of(entry)
+        return 0
+
+
+def checksum_of(entry: Entry) -> int:
+    """Return the checksum of a view that ends with an entry."""
+    return 1 + crc32(entry.payload)
 
 
 class Exports:
@@ -127,6 +164,10 @@ class Exports:
         self._views: dict[int, tuple[AsyncIterator[bytes], ExitStack, Instant]] = {}
         self._recent: dict[GroupId, _Recent] = {}
         self._used_at = self._clock.now()
+        self._unarchived: Unarchived | None = None
+        # The positions that the archiver has reported, and since when they are unchanged.
+        self._archived: dict[str, int] = {}
+        self._archived_at = self._clock.now()
         self._context.env.background.every(self._clock, seconds(10), self._expire, "close idle exports")
 
     async def run(self, args: list[bytes]) -> Reply:
@@ -137,6 +178,8 @@ class Exports:
         match args:
             case [b"DESCRIBE"]:
                 self.keep_recent()
+                if self._members.query([b"EXISTS", _ARCHIVED]):  # `backup follow` needs no [backups]
+                    self.keep_until_archived()
                 return encode(await self._describe())
             case [b"OPEN", history, part, *since] if len(since) < 2 and all(map(_is_number, since)):
                 await self._require(history)
@@ -155,7 +198,7 @@ class Exports:
                 if isinstance(ranges := self._keyspaces.get(name.decode(errors="replace")), RangesPart):
                     ranges.shared.retention.keep(int(time))
                 return OK
-            case [b"DONE", history, *times] if all(name in BACKUP_TIMES for name in times[::2]):
+            case [b"DONE", history, *times] if all(name in (*BACKUP_TIMES, _ARCHIVED) for name in times[::2]):
                 await self._require(history)
                 await self._members.run([b"MSET", *times])
                 return OK
@@ -166,6 +209,40 @@ class Exports:
         self._used_at = self._clock.now()
         for group, replica in self._members.groups.items():
             self._recent[group] = self._recent.get(group) or _Recent(replica)
+
+    def keep_until_archived(self) -> None:
+        """Like `keep_recent`, and keep all entries that the archive lacks on disk."""
+        self.keep_recent()
+        context = self._context
+        if self._unarchived is None:
+            reserve_bytes = context.config.storage.free_bytes_min
+            self._unarchived = Unarchived(context.env.disk, context.wal.directory, reserve_bytes)
+        self._note_archived()
+        for group, recent in self._recent.items():
+            # The last archived entry stays, because the archiver compares its checksum.
+            self._unarchived.release(group, self._archived.get(f"group.{group}", 0) - 1)
+            recent.keep_in(self._unarchived)
+        self._unarchived.fit()
+
+    def _note_archived(self) -> None:
+        positions: dict[str, int] = {}
+        if isinstance(text := self._members.query([b"GET", _ARCHIVED]), bytes):
+            with suppress(msgspec.DecodeError):
+                positions = msgspec.json.decode(text, type=dict[str, int])
+        if positions != self._archived:
+            is_first = not self._archived
+            self._archived = positions
+            self._archived_at = self._clock.now()
+            if is_first:
+                self._keep_versions()
+
+    def _keep_versions(self) -> None:
+        """Keep the changes that the archive lacks readable in the ranges."""
+        if self._unarchived is None or self._clock.now() - self._archived_at > _VERSIONS_KEPT_FOR:
+            return
+        for name, part in self._keyspaces.items():
+            if isinstance(part, RangesPart) and 0 < (time := self._archived.get(f"keyspace.{name}", 0)) < 1 << 63:
+                part.shared.retention.keep(time)
 
     async def _describe(self) -> Description:
         config = self._context.config
@@ -250,11 +327,19 @@ class Exports:
             return data
 
     def _expire(self) -> None:
+        if self._context.config.backups.repository:  # also if the machine was paused
+            self._used_at = self._clock.now()
         limit = self._clock.now() - _IDLE_TIMEOUT
         for handle in [handle for handle, (_, _, used_at) in self._views.items() if used_at < limit]:
             self._views.pop(handle)[1].close()
         while self._recent and self._used_at < limit:
-            self._members.groups[self._recent.popitem()[0]].on_committed = None
+            group, recent = self._recent.popitem()
+            recent.keep_in(None)
+            self._members.groups[group].on_committed = None
+        if self._unarchived is not None and not self._recent:
+            self._unarchived.clear()
+            self._unarchived = None
+        self._keep_versions()
 
 
 def _is_number(text: bytes) -> bool:
@@ -277,7 +362,7 @@ async def _state(part: Part, stack: ExitStack) -> tuple[Any, AsyncIterator[bytes
     return index, _each(stack.enter_context(closing(part.base.snapshot())).chunks(_CHUNK_BYTES))
 
 
-def _log(entries: list[Entry], now_us: int) -> AsyncIterator[bytes]:
+def _log(entries: Iterable[Entry], now_us: int) -> AsyncIterator[bytes]:
     """Return entries in the form of rows: no key, time, entry."""
 
     def row(entry: Entry) -> bytes:

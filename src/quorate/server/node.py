@@ -204,7 +204,7 @@ class Node:
             self.on_look.append(founding.look)
         await founding.start(self.listening_span, self.why_not_new)
         self.on_look += healer.start()
-        self.on_look.append(lambda: self._exports.keep_recent() if self.config.backups.repository else None)
+        self.on_look.append(lambda: self._exports.keep_until_archived() if self.config.backups.repository else None)
         if founding.refusal is not None:
             early = self._early = EarlyRequests(self.context, self._lanes, lambda: founding.refusal)
             lanes, self._lanes = self._lanes, early.lanes

@@ -95,6 +95,7 @@ class Replica(Part):
         self._lock = asyncio.Lock()
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None
+        self.on_checkpoint: Callable[[], None] | None = None
         # What `Applying.applied_bytes` was at the last checkpoint.
         self._checkpointed_bytes = 0
         self._stored = StoredSizes(base)
@@ -351,6 +352,8 @@ class Replica(Part):
                 self.state.applied_term = self.group.applied_epoch
                 mark = Mark(self.group.applied_epoch, self.group.configuration, has_log=True)
                 self.state.host_bytes = msgspec.msgpack.encode(mark)
+                if self.on_checkpoint is not None:
+                    self.on_checkpoint()
                 await self.state.checkpoint()
                 self._checkpointed_index, self._checkpointed_bytes = index, applied_bytes
                 self.checkpointed_at = self.context.env.clock.now()
