@@ -15,7 +15,7 @@ from quorate.store import BATCHES
 
 CLOCK_ERROR_US_MAX: Final = 60_000_000
 # The alert on the age of the archived log waits for 15 minutes.
-_QUIET_S_MAX: Final = 600
+QUIET_S_MAX: Final = 600
 
 
 class Stopwatch:
@@ -63,7 +63,7 @@ class ClusterTime:
 def quiet_s(cluster: exports.Description) -> float:
     """Return how long the archive of an idle cluster may rest. Its end must stay within the history of the ranges."""
     halves = [one.history_s / 2 for one in cluster.layout.keyspaces.values() if one.kind == "ranges"]
-    return min([_QUIET_S_MAX, *halves])
+    return min([QUIET_S_MAX, *halves])
 
 
 def is_own_report(row: bytes) -> bool:

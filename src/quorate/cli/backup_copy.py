@@ -67,7 +67,7 @@ def copy(
             point = timeline.before_index(group, before_index)
         else:
             time_us = time.time_ns() // 1_000 + 1_000 if before_us is None else before_us
-            timeline = covering(timeline, time_us)
+            timeline = covering(timeline, time_us, access=access)
             point = timeline.before(time_us)
         return backups.serving(timeline, point, place, start, echo)
 

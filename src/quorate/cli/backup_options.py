@@ -1,6 +1,8 @@
 """Arguments that the commands for backups and exports share."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
@@ -8,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from quorate.cli.output import echo
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import OperationError, UsageError
 
 if TYPE_CHECKING:
     from quorate import backups
+    from quorate.cli.access import Access
     from quorate.runtime.encryption import KeyRing
 
 TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
@@ -41,12 +44,27 @@ def open_repository(location: str, key_file: str) -> "backups.Repository":
     return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))
 
 
-def covering(timeline: "backups.Timeline", time_us: int, lag_s_max: float = 75) -> "backups.Timeline":
-    """Wait for the log of a recent time, which is archived some seconds later, unless the archive lags more."""
+def covering(
+    timeline: "backups.Timeline", time_us: int, lag_s_max: float = 75, access: "Access | None" = None
+) -> "backups.Timeline":
+    """Wait for the log of a recent time, which is archived some seconds later, unless the archive lags more.
+
+    The archive of an idle cluster in S3 rests for minutes. With `access`, a write without effect wakes it.
+    """
+    from quorate.backups.pacing import QUIET_S_MAX
+
+    deadline = time.monotonic() + lag_s_max
+    if timeline.repository.is_metered:
+        lag_s_max += QUIET_S_MAX
     newest, first = next(timeline.repository.newest_first()), timeline
     while (end_us := timeline.end_of(newest)) < time_us < (time.time() + 5) * 1e6 < end_us + lag_s_max * 1e6:
+        if time.monotonic() > deadline:
+            break
         if timeline is first:
             echo("waiting until the log of that time is archived", err=True)
+        if access is not None and timeline.repository.is_metered:
+            with ThreadPoolExecutor(1) as thread, suppress(OperationError):  # this thread may run an event loop
+                thread.submit(access.run, lambda db: db.execute("QUORATE.TICK")).result()
         time.sleep(0.5)
         timeline = type(timeline)(timeline.repository)
     return timeline
