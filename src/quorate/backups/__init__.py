@@ -15,4 +15,4 @@ from quorate.backups.repository import Repository
 from quorate.backups.restore import embedded_config, local_configs, rehearse, restore, serving
 from quorate.backups.stopped import back_up_stopped
 from quorate.backups.table_search import TableSearch
-from quorate.backups.timeline import Timeline
+from quorate.backups.timeline import Point, Timeline

@@ -41,6 +41,7 @@ from quorate.storage import Base, LMDBBase, restore_chunks
 from quorate.store import KeyValueStore, etcd, is_lasting, page_audit, prefix_end, range_calls
 
 LoadGroup = Callable[[Base], Awaitable[KeyValueStore]]
+Amendment = Callable[[Member], Awaitable[None]]
 
 CHUNK_BYTES: Final = 1 << 20
 _START_TIMEOUT_S: Final = 120
@@ -57,6 +58,8 @@ class Contents(NamedTuple):
     # The sorted pairs of each keyspace in ranges. They are read after the groups.
     ranges: Mapping[str, Iterable[Pair]]
     progress: Progress = Progress()
+    # Changes the data of a tested cluster, after its digests were compared and before any client can reach it.
+    amend: Amendment | None = None
 
 
 async def found_cluster(
@@ -107,6 +110,8 @@ async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
         for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
             await replica.checkpoint()
             require_equal(f"group.{replica.group_id}", _group_digest(replica.base, contents.progress), digest)
+        if contents.amend is not None:
+            await contents.amend(member)
     return counts
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import asdict, replace
 
 from quorate.api.asynchronous import Member
 from quorate.backups.founding import (
+    Amendment,
     Contents,
     check_configs,
     found_cluster,
@@ -53,11 +54,17 @@ Report = Callable[[str], None]
 
 
 async def restore(
-    timeline: Timeline, point: Point, configs: Sequence[Config], report: Report, only: Container[str] | None = None
+    timeline: Timeline,
+    point: Point,
+    configs: Sequence[Config],
+    report: Report,
+    only: Container[str] | None = None,
+    *,
+    amend: Amendment | None = None,
 ) -> None:
     """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again.
 
-    With `only`, other keyspaces stay empty, and the nodes are not tested.
+    With `only`, other keyspaces stay empty, and the nodes are not tested. For `amend`, see `Contents`.
     """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
@@ -84,6 +91,7 @@ async def restore(
         {name: _joined(timeline, point, configs[0], name) for name in leaderless},
         {name: pairs_of(image) for name, image in ranges.items()},
         timeline.repository.progress,
+        amend,
     )
     counts = await found_cluster(
         contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None

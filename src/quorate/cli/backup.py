@@ -28,12 +28,14 @@ from quorate.cli.backup_options import (
     open_repository,
     parse_time,
 )
+from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate import backups
     from quorate.client import RemoteExecutor
+    from quorate.server import Config
 
 app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; restore to a point in time.")
 
@@ -175,6 +177,7 @@ def restore(
     backup: Annotated[int | None, typer.Option(help="Restore this backup without the log.")] = None,
     port: Annotated[int, typer.Option(help="Without --config: the first Redis port.", min=1, max=65_000)] = 6380,
     embedded: Annotated[bool, typer.Option("--embedded", help="Make --dir a store for quorate.open.")] = False,
+    skip_ids: Annotated[int, typer.Option(help="Move the ids and sequences of SQL this far ahead.", min=0)] = 0,
     backup_key: BackupKey = "",
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
@@ -195,21 +198,34 @@ def restore(
     if directory and embedded:
         if (count := point.backup.cluster.layout.group_count) != 1:
             raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
-        asyncio.run(backups.restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], echo))
+        _restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], skip_ids)
         echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
         return
     if directory and not config:
         with backups.local_configs(point.backup.cluster, directory.resolve(), port) as nodes:
-            asyncio.run(backups.restore(timeline, point, nodes, echo))
+            _restore(timeline, point, nodes, skip_ids)
         echo("warning: these files are for loopback and set no client password; for production, use --config")
         echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
         return
     nodes = [load_config(path) for path in config or ()]
     if directory:
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    asyncio.run(backups.restore(timeline, point, nodes, echo))
+    _restore(timeline, point, nodes, skip_ids)
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
     echo("this is a new cluster: point your backups and restore tests to a new repository")
+
+
+def _restore(timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", skipped_count: int) -> None:
+    from quorate import backups
+
+    amend = None
+    if skipped_count:
+        from quorate.sql import _undo
+
+        amend = functools.partial(_undo.skip_all_ids, count=skipped_count, report=echo)
+    asyncio.run(backups.restore(timeline, point, nodes, echo, amend=amend))
+    if not skipped_count:
+        echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
 
 
 @app.command()
@@ -268,6 +284,7 @@ def decrypt(
 
 
 app.command()(copy)
+app.command()(undo)
 app.command("pack")(data.save)
 app.command("merge")(data.join)
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias, cast
 
 import typer
 
@@ -17,10 +17,38 @@ from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
     from quorate.client import RemoteExecutor
+    from quorate.sql import Database
 
 _TIMEOUT_S: Final = 60
 _Past: TypeAlias = Callable[[int | str, bytes], AbstractAsyncContextManager[str]]
 """Serves the earlier keys with a prefix in a numbered database or a keyspace, and yields their URL."""
+
+
+class PastState(NamedTuple):
+    """A state in a repository, as the options name it. Without a time, it is the latest one."""
+
+    access: Access
+    location: str
+    backup_key: str
+    before_us: int | None
+    before_index: int | None
+    group: int
+    backup: int | None
+
+    def serving(self, place: int | str, start: bytes) -> AbstractAsyncContextManager[str]:
+        """See `_Past`."""
+        from quorate import backups
+
+        timeline = backups.Timeline(open_repository(self.location, self.backup_key))
+        if self.backup is not None:
+            point = timeline.of_backup(self.backup)
+        elif self.before_index is not None:
+            point = timeline.before_index(self.group, self.before_index)
+        else:
+            time_us = time.time_ns() // 1_000 + 1_000 if self.before_us is None else self.before_us
+            timeline = covering(timeline, time_us, access=self.access)
+            point = timeline.before(time_us)
+        return backups.serving(timeline, point, place, start, echo)
 
 
 @for_clients
@@ -42,8 +70,6 @@ def copy(
     backup_key: BackupKey = "",
 ) -> None:
     """Copy one database, queue, bucket or prefix as of a time into the running cluster, under a new name."""
-    from quorate import backups
-
     kinds = {"database": database, "queue": queue, "bucket": bucket, "prefix": prefix}
     if len(chosen := [(kind, name) for kind, name in kinds.items() if name is not None]) != 1:
         raise UsageError("give one of --database, --queue, --bucket and --prefix")
@@ -59,18 +85,7 @@ def copy(
     if not (location or is_clone):
         raise UsageError("give the REPOSITORY, or set QUORATE_BACKUPS; only the clone of a database needs none")
 
-    def past(place: int | str, start: bytes) -> AbstractAsyncContextManager[str]:
-        timeline = backups.Timeline(open_repository(location, backup_key))
-        if backup is not None:
-            point = timeline.of_backup(backup)
-        elif before_index is not None:
-            point = timeline.before_index(group, before_index)
-        else:
-            time_us = time.time_ns() // 1_000 + 1_000 if before_us is None else before_us
-            timeline = covering(timeline, time_us, access=access)
-            point = timeline.before(time_us)
-        return backups.serving(timeline, point, place, start, echo)
-
+    past = PastState(access, location, backup_key, before_us, before_index, group, backup).serving
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     if kind == "database":
         amount = f"{_copy_database(access, name, to, keyspace, None if is_clone else past, replaces=replace):,} bytes"
@@ -79,14 +94,32 @@ def copy(
     echo(f"copied the {kind} {name!r} to {to!r}: {amount}")
 
 
+def replace_and_report(source: "Database", target: "Database", progress: Callable[[int, int], object]) -> None:
+    """Replace a database, and say what that has discarded."""
+    from quorate.sql import _undo
+
+    count, notes = _undo.replace_database(source, target, progress)
+    if count is None:
+        echo(f"later commits discarded: unknown, because {source.name!r} is not an unchanged copy of {target.name!r}")
+    else:
+        echo(f"later commits discarded: {count:,}")
+    echo("ids and sequences continue; waiting jobs may refer to rows that are gone")
+    for note in notes:
+        echo(f"note: {note}")
+
+
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:
     from quorate import backups
     from quorate.api import connect_sync
     from quorate.cli.sql_databases import opened, size_bytes
+    from quorate.sql import _undo
     from quorate.sql.files import copy_database
     from quorate.sqlcore import Layout
 
     start, progress = Layout(name).prefix, backups.Progress(partial(echo, err=True))
+
+    def report(done_bytes: int, total_bytes: int) -> None:
+        progress.tell("copying", done_bytes, total_bytes, "bytes")
 
     def copy_from(url: str | None) -> int:
         """Copy from the node with a URL, or from the cluster itself if it is empty. With None, only check the name."""
@@ -98,7 +131,11 @@ def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Pas
             with connect_sync(url) if url else nullcontext(db) as old, opened(old, name, keyspace, access) as source:
                 if not size_bytes(source):
                     raise UsageError(f"there is no database {name!r}{url and ' at that time'}; nothing was written")
-                copy_database(source, target, lambda done, total: progress.tell("copying", done, total, "bytes"))
+                if size_bytes(target):
+                    replace_and_report(source, target, report)
+                else:
+                    copy_database(source, target, report)
+                _undo.note_origin(source, target)
             return size_bytes(target)
 
     async def copy_past(node: AbstractAsyncContextManager[str]) -> int:

@@ -3,7 +3,8 @@
 The SQLite file is cut into blocks of 4 KiB, whatever its page size. A commit has a random tag, and stores each block
 that it changes under the name (level, number, tag). So a name is never used for other bytes, even after a restore.
 
-    head                    the current version; the only value that is ever replaced
+    head                    the current version
+    origin                  for a copy: the version that it was made from. It is optional, and only informs operators
     page:NAME               level 0: a block; level 1: the tags of 256 blocks; level 2: the tags of 256 of those
     reader:ID               a version that a slow reader still needs
     record:SEQUENCE:TAG:N   the pages that a commit has added and replaced
@@ -90,7 +91,7 @@ class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
     sequence: int
 
 
-def encode(value: Record | ReaderNote) -> bytes:
+def encode(value: msgspec.Struct) -> bytes:
     """Return the stored form of a value."""
     return FORMAT + msgspec.msgpack.encode(value)
 
@@ -129,6 +130,7 @@ class Layout:
             raise UsageError(f"the name of a database must be 1 to 200 letters, digits or _.@+-, got {name!r}")
         self.prefix = PREFIX + b"{%b}:" % name.encode()
         self.head = self.prefix + b"head"
+        self.origin = self.prefix + b"origin"
         self.cleanup = cleanup_marker(self.prefix)
         self.pages = self.prefix + b"page:"
         self.readers = self.prefix + b"reader:"

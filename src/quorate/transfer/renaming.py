@@ -1,11 +1,12 @@
-"""Copies the keys of one queue, bucket or prefix from a cluster without writers to another one, under a new name."""
+"""Copies the keys of one queue, bucket or prefix from a temporary cluster to another one, under a new name."""
 
 import pickle
 import re
 import tempfile
 from collections.abc import AsyncIterator
-from typing import IO, NamedTuple
+from typing import IO, Final, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.client import RemoteExecutor
@@ -15,6 +16,10 @@ from quorate.transfer.cluster import SERVICE_PREFIX, Cluster
 from quorate.transfer.loader import Loader
 from quorate.transfer.pieces import PIECE_COUNT_MAX, Name, Place
 from quorate.transfer.report import Report
+
+_DELETING: Final = b"deleting"
+# The place of `last_id` in the stored header of a queue, in all formats.
+_LAST_ID: Final = 2
 
 
 class Selection(NamedTuple):
@@ -101,7 +106,12 @@ async def copy_renamed(
         if not replaces:
             await require_unused(present, new)
         if new.header:
-            await present.write([b"SET", new.header, b"deleting"])  # as in `Queue.delete`, which can remove the rest
+            # As in `Queue.delete`, which can remove the rest.
+            replaced = await present.write([b"GETSET", new.header, _DELETING])
+            header = await past.read([b"GET", old.header], "linearizable")
+            if replaced and header:
+                # A caller that waits for the result of a discarded job must not get that of a new one.
+                await past.write([b"SET", old.header, _continuing_ids(header, replaced)])
         for prefix in (one for one in reversed(new.prefixes) if replaces and one != new.header):
             async for names in target.below(prefix):
                 await target.delete(names)
@@ -115,6 +125,15 @@ async def copy_renamed(
             if report.problem_count:
                 raise Stopped(f"{new.title} is incomplete; remove the cause above, and repeat this with --replace")
         return loader.written_count
+
+
+def _continuing_ids(header: bytes, replaced: bytes) -> bytes:
+    """Return the header of a queue, with job ids that also continue after those of another header."""
+    if _DELETING in (header, replaced):
+        return header
+    fields = msgspec.msgpack.decode(header)
+    fields[_LAST_ID] = max(fields[_LAST_ID], msgspec.msgpack.decode(replaced)[_LAST_ID])
+    return msgspec.msgpack.encode(fields)
 
 
 async def _spool(source: _Side, old: bytes, new: bytes, file: IO[bytes], report: Report) -> int:

@@ -11,7 +11,7 @@ from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.presence import Presence
 from quorate.sql.databases.collector import Collector
 from quorate.sql.databases.conflicts import HandlerConflicts
-from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, repeated
+from quorate.sql.databases.keys import DefaultKeys, Keys, RangeKeys, Write, repeated
 from quorate.sql.databases.page_cache import PageCache
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy
@@ -68,6 +68,7 @@ class Store:
             changes.header = b""
             await self.writers.commit(ticket, changes)
         self.writers.end(ticket)
+        await repeated(self.pages.db, partial(self.pages.keys.write, Write(deletes=[self.pages.layout.origin])))
         for _ in range(3):  # another collector may be at work
             if not await repeated(self.pages.db, partial(self.collector.collect, 0)):
                 return

@@ -43,11 +43,12 @@ def compile_expression(
     target: TypedColumn | None = None,
     row: str = "",
     relations: Relations | None = None,
+    allows_subqueries: bool = False,
 ) -> Value:
     """Compile an expression of a definition. With a target, its text is what that column stores."""
     term = (parser := Parser(text)).expression()
     parser.expect_end()
-    unit = Unit(relations or relation, compile_term, compile_query, is_stored=True, allows_subqueries=False)
+    unit = Unit(relations or relation, compile_term, compile_query, is_stored=True, allows_subqueries=allows_subqueries)
     value = Scope(unit, None, [Source.of(relation, relation.name, row)]).value(term)
     return value if target is None else Value(assigned(value, target), target.type)
 

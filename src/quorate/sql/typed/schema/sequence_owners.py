@@ -32,9 +32,14 @@ def _owners(catalog: Catalog) -> dict[str, tuple[str, ...]]:
     return {name: one.values for name, one in catalog.named(_KIND).items()}
 
 
-def _set_owner(editor: Editor, sequence: str, owner: tuple[str, ...] | None) -> None:
+def owner_view(sequence: str) -> str:
+    """Return the name of the view that has the note of a sequence."""
     # The names of sequences can differ only in their case, and those of views cannot.
-    view = f"{INTERNAL}{_KIND}_{sequence.encode().hex()}"
+    return f"{INTERNAL}{_KIND}_{sequence.encode().hex()}"
+
+
+def _set_owner(editor: Editor, sequence: str, owner: tuple[str, ...] | None) -> None:
+    view = owner_view(sequence)
     editor.lock()
     editor.run(f"DROP VIEW IF EXISTS {quoted(view)}")
     if owner is not None:
