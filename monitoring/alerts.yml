@@ -44,6 +44,12 @@ groups:
         annotations:
           summary: Writes are refused for lack of disk space.
           runbook: docs/runbook.md#quoratediskfull
+      - alert: QuorateHistorySplit
+        expr: quorate_history_is_split == 1
+        labels: {severity: page}
+        annotations:
+          summary: The cluster has two committed histories, so acknowledged writes are missing.
+          runbook: docs/runbook.md#quoratehistorysplit
       - alert: QuorateCertificateCritical
         expr: quorate_certificate_expiry_time_seconds - time() < 2 * 24 * 3600
         for: 5m

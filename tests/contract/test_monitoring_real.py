@@ -30,6 +30,7 @@ CASES = {
     "SqlBlocked": ("quorate_sql_oldest_blocker_seconds{}", "0x58 45 0", "20x60", {}),
     "DiskFull": ("quorate_disk_is_full{}", "1x60", "0x60", {}),
     "DataDamaged": ("quorate_data_is_damaged{}", "1x60", "0x60", {"quorate_last_admission{}": "3x60"}),
+    "HistorySplit": ("quorate_history_is_split{}", "1x60", "0x60", {}),
     "DiskShort": ("quorate_disk_free_bytes{}", "1000-1x60", "2000-1x60", {}),
     "PeerUnreachable": ("quorate_peer_reachable{}", "0x60", "1x57 0x3", {"quorate_leader_id{}": "1x60"}),
     "ScrapeFailed": ("up{}", "0x60", "1x50 0x10", {}),

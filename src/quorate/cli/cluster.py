@@ -81,7 +81,8 @@ def status(access: Access) -> None:
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
-    raise typer.Exit(1 if silent else 0)
+    is_split = any(info["counters"].get("history_is_split") for info in infos)
+    raise typer.Exit(1 if silent or is_split else 0)
 
 
 def _versions(infos: list[dict[str, Any]]) -> str:

@@ -19,7 +19,7 @@ _ON_HELP = "local, local:N, dask://HOST:PORT, ray://HOST:PORT, dask://local, ray
 _RESULTS_HELP = "Save results in this file; the same command resumes from it."
 _LEVEL_HELP = (
     "loop: whole servers; core: the protocol alone; leaderless: its machines alone; ranges; "
-    "workers: deployments of jobs and workflows; both (the first two); all."
+    "workers: deployments of jobs and workflows; resets: a machine returns from a snapshot; both (the first two); all."
 )
 
 
@@ -35,14 +35,18 @@ def _levels(name: str) -> "tuple[Level, ...]":
             return ("ranges",)
         case "workers":
             return ("workers",)
+        case "resets":
+            return ("resets",)
         case "leaderless":
             return ("leaderless",)
         case "both":
             return ("loop", "core")
         case "all":
-            return ("loop", "core", "leaderless", "ranges", "workers")
+            return ("loop", "core", "leaderless", "ranges", "workers", "resets")
         case _:
-            raise UsageError(f"--level must be loop, core, leaderless, ranges, workers, both or all, got {name!r}")
+            raise UsageError(
+                f"--level must be loop, core, leaderless, ranges, workers, resets, both or all, got {name!r}"
+            )
 
 
 def sim(

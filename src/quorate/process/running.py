@@ -168,6 +168,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
         node.version, node.listening_span, node.why_not_new = __version__, listening_span(config), why_not_new
+        node.watches_splits = bool(config.listen.peer)
         _keep_formats(node, directory)
         node.on_look.append(partial(_require_files, node))
         server = Server(node, tls=tls.get)

@@ -68,6 +68,8 @@ class Kind(IntEnum):
     FLOORS = 32
     # Replicas compare their digests; see `server/healing/comparison.py`.
     DIGESTS = 33
+    # What the sender knows to be committed; see `server/splits`.
+    OUTLINES = 34
     # What the sender stores for each bucket and user; see `server/keyspace_usage.py`.
     USAGE = 36
 

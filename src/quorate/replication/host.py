@@ -68,6 +68,8 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
         self.malformed_count = 0
         # Called when a timer has caused a write. The log is flushed at the end of a turn, which must be requested.
         self.ask_for_turn: Callable[[], None] = lambda: None
+        # If set, messages for which it returns False are dropped.
+        self.admits: Callable[[Message], bool] | None = None
         self._messages = messages
         self._records = msgspec.msgpack.Encoder()
         self._log = log
@@ -105,7 +107,8 @@ class Host(Shell[Any]):  # Any: the machine of one protocol
             self.malformed_count += 1
             marks.hit("host: garbage from a peer")
             return
-        self.take(Received(sender, message))
+        if self.admits is None or self.admits(message):
+            self.take(Received(sender, message))
 
     def stable(self, ordinal: int) -> None:
         """Handle the report that the log is stable up to an ordinal."""

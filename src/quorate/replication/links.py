@@ -46,6 +46,7 @@ _BUSY_INTERVAL = milliseconds(20)
 _BUSY_SPAN = seconds(3)
 _LOG_INTERVAL = seconds(60)
 _LOGGED_COUNT_MAX = 100
+_BETWEEN_ESTRANGED = (Kind.HELLO, Kind.OUTLINES)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,6 +99,8 @@ class Links:
         self._logged_at: dict[str, Instant] = {}
         # The peers that refused the latest connection. They greet first, so each attempt looks like a new link.
         self.refused_by: set[NodeId] = set()
+        # Peers with another committed history. They count as down, and only greetings and outlines pass.
+        self.estranged: set[NodeId] = set()
         self._dialers: dict[NodeId, asyncio.Task[None]] = {}
         self._handlers: dict[int, Callable[[NodeId, bytes], None]] = {}
         self._on_lost: list[Callable[[NodeId], None]] = []
@@ -213,7 +216,7 @@ class Links:
 
     def is_up(self, node: NodeId) -> bool:
         """Return whether the link to a peer is established."""
-        return node in self._connections
+        return node in self._connections and node not in self.estranged
 
     def version_of(self, node: NodeId) -> int:
         """Return the newest format that both ends of a link support; 0 if there is no link."""
@@ -233,7 +236,7 @@ class Links:
     def send(self, to: NodeId, kind: Kind, payload: bytes) -> bool:
         """Queue a frame for the end of the turn; return False if it is dropped."""
         connection = self._connections.get(to)
-        if connection is None or connection.is_full:
+        if connection is None or connection.is_full or (to in self.estranged and kind not in _BETWEEN_ESTRANGED):
             self.dropped_count += 1
             return False
         frames = self._outgoing.get(to)
@@ -418,7 +421,8 @@ class Links:
         for kind, payload in frames:
             handler = self._handlers.get(kind)
             if handler is not None:
-                handler(node, payload)
+                if node not in self.estranged or kind in _BETWEEN_ESTRANGED:
+                    handler(node, payload)
             elif kind == Kind.COMPRESSED:
                 self.received(node, decompress(payload))
             elif kind == Kind.BUSY:

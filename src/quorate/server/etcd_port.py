@@ -36,7 +36,7 @@ async def open_etcd_port(node: Node, users: Users, tls: ssl.SSLContext | None) -
         peer_addresses=node.members.addresses,
         tracer=node.tracer,
         fail=node.fail,
-        has_caught_up=node.context.has_caught_up,
+        has_caught_up=node.context.may_serve,
     )
     server = EtcdServer(
         replica, users, connection_count_max=limits.etcd_client_count_max, held_bytes_max=limits.all_clients_bytes_max

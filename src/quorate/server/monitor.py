@@ -127,6 +127,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateDiskFull", "page", "This node cannot append to its log."
     elif info.counters["disk_is_short"]:
         yield "QuorateDiskShort", "ticket", "The disk of this node is short of space."
+    if info.counters.get("history_is_split"):
+        yield "QuorateHistorySplit", "page", "The cluster has two committed histories; `quorate status` shows both."
     if info.counters.get("data_is_damaged") or info.counters.get("is_rejoining"):
         yield "QuorateDataDamaged", "ticket", "Data is lost or damaged; `quorate status` shows the repair."
     if info.counters.get("disk_is_slow"):

@@ -41,6 +41,7 @@ from quorate.server.part_events import PartEvents
 from quorate.server.raft_part import Replica
 from quorate.server.routing import Chooser, Gate, RouteAgreement, StoredKeys, check_routes, join_lanes, without_scripts
 from quorate.server.space import DiskSpace
+from quorate.server.splits import SplitWatch
 from quorate.server.sql.desk import Desk
 from quorate.server.status import keyspace_infos, node_info
 from quorate.server.timekeeping import Timekeeping
@@ -62,6 +63,10 @@ async def _checkpoint_quietly(part: Part) -> None:
 
 class Node:
     """One member of a cluster, running on an `Env`."""
+
+    # Set before the start if its machine may be reset to a snapshot, as every real one may; see `splits`.
+    watches_splits = False
+    _splits: SplitWatch | None = None
 
     def __init__(
         self,
@@ -159,6 +164,9 @@ class Node:
     async def start(self) -> None:
         """Recover the node and join the cluster. The message of a StorageError or OSError says what to do."""
         context = self._context = await self._open_log()
+        if self.watches_splits and self.config.design.name == "raft" and not self.config.audit:
+            context.splits = self._splits = SplitWatch(self.env, self.links, self.members.peers)
+            self.on_info.append(self._splits.describe)
         self.handover = Handover(context, self._parts_in_use)
         self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
         logged = dict(context.wal.recovery.groups)  # the parts take their records away
@@ -186,6 +194,8 @@ class Node:
             if self.audit in (None, part):  # the store trusts its peers, so it does not run beside an audit log
                 part.start()
             self._repeat(partial(self._watch, part), f"maintain {part.name or f'group {part.group_id}'}")
+        if self._splits is not None:
+            self.on_look.append(self._splits.look)
         await settle_undeclared(context, self._make_base)
         self.members.changed()
         self.routes.start()
@@ -403,15 +413,18 @@ class Node:
 
     def write(self, command: Command, caller: Caller) -> None:
         """Send a command to its keyspace. On Raft, it goes through the log of its keys' group."""
-        self._lanes.write(command, caller)
+        if self._splits is None or not self._splits.refuses(caller):
+            self._lanes.write(command, caller)
 
     def read(self, command: Command, caller: Caller) -> None:
         """Send a read to its keyspace. On Raft, it is linearizable."""
-        self._lanes.read(command, caller)
+        if self._splits is None or not self._splits.refuses(caller):
+            self._lanes.read(command, caller)
 
     def read_local(self, command: Command, caller: Caller) -> None:
         """Answer a read from this node's applied state, or from one leaderless copy. It may be stale."""
-        self._lanes.read_local(command, caller)
+        if self._splits is None or not self._splits.refuses(caller):
+            self._lanes.read_local(command, caller)
 
     def publish(self, channel: bytes, payload: bytes) -> int:
         """Send a message to the subscribers on every node; return the number of subscribers on this one."""
@@ -504,7 +517,8 @@ class Node:
             caller.complete(ReplyError("UNREACHABLE", "this node is getting its data back; nothing was done"))
             caller.flush()
         elif name == b"SQL" and self.sql is not None:
-            self.sql.ask(args, caller)
+            if self._splits is None or not self._splits.refuses(caller):
+                self.sql.ask(args, caller)
         else:
             self._administration.begin(name, args, caller)
 

@@ -24,6 +24,7 @@ from quorate.server.config import DATABASE_COUNT, Config, Keyspace, group_of
 from quorate.server.memory import MemoryBudget
 from quorate.server.ranges.directory import Report
 from quorate.server.space import DiskSpace
+from quorate.server.splits import SplitWatch
 from quorate.storage import Base, WriteAheadLog
 from quorate.store import Answer, Caller, Change, Command, Reply, ReplyError, leaderless
 
@@ -90,6 +91,7 @@ class PartContext:
     space: DiskSpace
     memory: MemoryBudget = field(default_factory=MemoryBudget)
     cluster: Cluster
+    splits: SplitWatch | None = None
     # Completed with the cause when the node cannot continue.
     failed: asyncio.Future[QuorateError]
     # Stops the node, because this part cannot continue.
@@ -102,6 +104,10 @@ class PartContext:
     relies_on_lease: Callable[[bytes], bool] = lambda _holder: False
     # False while the groups of a node that has lost its data lack entries from before that.
     has_caught_up: Callable[[], bool] = lambda: True
+
+    def may_serve(self) -> bool:
+        """Return whether clients may see the state of this node."""
+        return self.has_caught_up() and not (self.splits is not None and self.splits.refusal)
 
     def admission_of(self, node: NodeId) -> int:
         """Return the number of the admission of a node's directory; 0 if it has its first one."""

@@ -26,6 +26,7 @@ from quorate.protocols.ordering import (
     SnapshotMarker,
     TransferLeadership,
 )
+from quorate.protocols.raft import Raft
 from quorate.replication import (
     PIECES,
     DirtyKeys,
@@ -131,6 +132,9 @@ class Replica(Part):
             on_persist=self._on_persist,
         )
         self.group.attach(self.host)
+        if context.splits is not None and isinstance(self.machine, Raft):
+            context.splits.add((group_id, 0), f"group {group_id}", self.machine)
+            self.host.admits = partial(context.splits.admits, (group_id, 0))
         self.reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
         self._short_writes = ShortWrites(context.space, self.group, self.state)
@@ -263,6 +267,8 @@ class Replica(Part):
     def _on_output(self, output: Output) -> None:
         if type(output) is EntriesLost and self.context.links.conditions[output.peer].is_rejoining:
             return
+        if type(output) is Committed and self.context.splits is not None:
+            self.context.splits.note((self.group_id, 0), output.entries)
         had_leader = self.group.leader is not None
         self._tentative.on_output(output)
         if type(output) is Committed:

@@ -83,6 +83,7 @@ NODE: Final = {
     "cluster_format_version": "The format that the cluster uses; absent on witnesses and edge nodes.",
     "disk_is_slow": "1 if syncs hang or take longer than timing.slow_sync_ms.",
     "data_is_damaged": "1 if scrubbing has found damage on this node, or copies that differ without a majority.",
+    "history_is_split": "1 if this node and a peer have committed different entries at the same index.",
     "is_rejoining": "1 if this node has lost its data and does not have all of it back.",
     "last_admission": "Grows whenever the cluster gives up the lost or damaged data of a member.",
     "repairs_blocked": "Rebuilds and replacements that this leader cannot continue now.",

@@ -197,6 +197,10 @@ def _runner_of(level: Level, design: str) -> Callable[..., Outcome]:
             from quorate.lab.campaigns.workers_run import run_workers
 
             return run_workers
+        case "resets":
+            from quorate.lab.campaigns.reset_run import run_resets
+
+            return run_resets
         case "leaderless":
             from quorate.lab.campaigns.leaderless import run_leaderless
 

@@ -67,6 +67,8 @@ class SimCluster:
         self.is_damaged: Callable[[NodeId], bool] = lambda _node: False
         self.on_started: Callable[[Node], None] = lambda _node: None
         self.make_tracer: Callable[[Env], Tracer | None] = lambda _env: None
+        # See `Node`. Its frames and writes change what a seed does, so only runs that reset machines set it.
+        self.watches_splits = False
         self._replica_class = replica_class
         self._storage = storage or Storage(
             checkpoint_entry_count=60,
@@ -120,6 +122,7 @@ class SimCluster:
 
         config, tracer = self.config(env.node), self.make_tracer(env)
         server = Server(Node(env, config, make_base=make_base, replica_class=self._replica_class, tracer=tracer))
+        server.node.watches_splits = self.watches_splits
         try:
             if env.node in self.prefounded:
                 await self._prefound(env, config)

@@ -96,6 +96,7 @@ MARKS: Final[dict[Level, tuple[str, ...]]] = {
     "leaderless": _LEADERLESS,
     "ranges": _RANGES,
     "workers": _WORKERS,
+    "resets": ("splits: two committed histories were found", "resets: all nodes have the orders"),
 }
 """Level → the marks that its campaigns must reach."""
 

@@ -8,9 +8,9 @@ import msgspec
 from quorate.kernel import Duration, seconds
 from quorate.sim import FaultSchedule
 
-Level = Literal["loop", "core", "leaderless", "ranges", "workers"]
-LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless", "ranges", "workers")
-"""Whole servers; Raft machines alone; machines of a leaderless keyspace alone; servers with ranges; with workers."""
+Level = Literal["loop", "core", "leaderless", "ranges", "workers", "resets"]
+LEVELS: tuple[Level, ...] = ("loop", "core", "leaderless", "ranges", "workers", "resets")
+"""Whole servers; Raft machines alone; leaderless machines alone; servers with ranges; with workers; with a reset."""
 
 # The kind of failure; "" if the run passed.
 Kind = Literal[
@@ -40,6 +40,7 @@ SPANS: dict[Level, Duration] = {
     "leaderless": seconds(15),
     "ranges": seconds(6),
     "workers": seconds(9),
+    "resets": seconds(6),
 }
 """Default simulated time under faults."""
 
@@ -51,7 +52,7 @@ class SimOptions(msgspec.Struct, frozen=True, kw_only=True):
         seed: the source of every choice.
         level: loop runs the whole shipped server on its own event loop, core runs only Raft's machines, leaderless only
             those of a leaderless keyspace, ranges the whole server with transactions over ranges, workers the whole
-            server with processes that run jobs and workflows.
+            server with processes that run jobs and workflows, resets also a machine that returns from a snapshot.
         design: the protocol at loop and core level, such as `multipaxos:write=2`.
         node_count: 0: drawn.
         liar_count: Byzantine nodes, at core level.

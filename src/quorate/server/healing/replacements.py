@@ -61,6 +61,8 @@ class Replacements:
         down = [node for node in voters if node != context.env.node and not context.links.is_up(node)]
         # In a minority, this node itself may be the one that is cut off.
         self._down_at = {node: self._down_at.get(node, now) for node in down if 2 * len(down) < len(voters)}
+        if context.links.estranged:  # a person must choose between two histories first
+            self._down_at.clear()
         lost = tuple(node for node, down_at in self._down_at.items() if 0 < patience <= now - down_at)
         context.report(lost=lost)
         if self._members.is_leader:

@@ -48,6 +48,7 @@ from quorate.protocols.transactions import (
     split_group,
 )
 from quorate.replication import LogHolds, last_admission
+from quorate.server.config import group_of
 from quorate.server.ranges.claims import Claims, WaitingWriters
 from quorate.server.ranges.directory import Report
 from quorate.server.ranges.exchange import Changes, Follow, QueuedClaim, Respond, Result, Sleep
@@ -100,6 +101,10 @@ class RangeReplica:
         self._needs_entry = self._is_lingering = False
         # The numbers of the latest confirmation of leadership that is needed, was started, and has succeeded.
         self._round_needed = self._round_started = self._round_confirmed = 0
+        self._splits = shared.context.splits
+        self._log_key = (group_of(shared.name, "ranges"), range_id)
+        if self._splits is not None:
+            self._splits.add(self._log_key, self.holds.name, self.raft)
 
     @property
     def is_leader(self) -> bool:
@@ -124,6 +129,8 @@ class RangeReplica:
         """Stop the machine, and send waiting requests elsewhere."""
         self.host.sleep()
         self.host.stop()
+        if self._splits is not None:
+            self._splits.remove(self._log_key)
         self._redirect_all()
 
     def _redirect_all(self) -> None:
@@ -325,6 +332,8 @@ class RangeReplica:
             return
         if not isinstance(message, AppendResult):
             self.host.wake()
+        if self._splits is not None and not self._splits.admits(self._log_key, message):
+            return
         if isinstance(message, AppendEntries) and self._shared.is_held():
             # Take only the heartbeat that matches every log. The leader repeats the entries when this node has room
             # and reports them missing.
@@ -340,6 +349,8 @@ class RangeReplica:
         try:
             match output:
                 case Committed(entries):
+                    if self._splits is not None:
+                        self._splits.note(self._log_key, entries)
                     self._apply(entries)
                 case ReadReady(token):
                     self._round_confirmed = max(self._round_confirmed, token)
