@@ -14,7 +14,7 @@ from quorate.backups.expiry import remove_expired
 from quorate.backups.images import add_backup, readable, store_pairs
 from quorate.backups.log_pieces import pieces_after
 from quorate.backups.objects import Unreadable
-from quorate.backups.pacing import ClusterTime, Stopwatch, is_own_report, quiet_s
+from quorate.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
 from quorate.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.backups.source import Relay, Source
 from quorate.backups.tails import Tails
@@ -415,7 +415,8 @@ class Archiver:
         segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
         writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
         self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
-        if not head.row_count and head != segment:
+        # Not after a jump back of the clock: its date tells a restore that the rows which follow are later.
+        if not head.row_count and head != segment and head.time_us < segment.time_us + CLOCK_ERROR_US_MAX:
             self._repository.discard([str(head)])
         self._untold_count += len(rows)
         return segment

@@ -42,7 +42,7 @@ class Bucket:
             yield
         except self._errors.BaseError as cause:
             if "InvalidObjectState" in str(cause):
-                raise InColdStorage("it is in cold storage") from cause
+                raise InColdStorage("it is in cold storage, and must be thawed") from cause
             reason = " ".join(str(cause).partition("Debug source")[0].split())
             raise OSError(f"{self._url}: {reason}. Check the bucket and the AWS_* variables") from cause
 

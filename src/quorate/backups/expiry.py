@@ -22,15 +22,25 @@ def oldest_needed(dates: dict[int, int], now_us: int, keep_us: int) -> int | Non
     """Return the newest backup that has an age of `keep_us`, given the dates of all by their ascending numbers."""
     if not dates:
         return None
-    steps = [max(0, later - earlier) for earlier, later in pairwise([*dates.values(), now_us])]
-    usual_us = median_low(steps[:-1] or steps)
+    steps = [later - earlier for earlier, later in pairwise([*dates.values(), now_us])]
+    usual_us = _usual_step_us(steps[:-1] or steps)
     age_us = 0
     for number, step_us in zip(reversed(dates), reversed(steps), strict=True):
         is_believed = step_us <= max(2 * usual_us, _BELIEVED_STEP_US)
-        age_us += step_us if is_believed else usual_us
+        age_us += max(0, step_us) if is_believed else usual_us
         if min(age_us, now_us - dates[number]) >= keep_us:
             return number
     return None
+
+
+def _usual_step_us(steps: list[int]) -> int:
+    """Return the median step. For each step back there was a jump ahead, which does not count either."""
+    ahead = sorted(step for step in steps if step >= 0)
+    back_count = len(steps) - len(ahead)
+    believed = ahead[: max(0, len(ahead) - back_count)]
+    if back_count and len(believed) < 2:
+        return 0
+    return median_low(believed)
 
 
 def remove_expired(repository: Repository, now_us: int, keep_s: float) -> int:
@@ -40,4 +50,7 @@ def remove_expired(repository: Repository, now_us: int, keep_s: float) -> int:
     for number in numbers:
         with suppress(Corrupt, Unreadable, UsageError):  # it is removed when a later one is old enough
             dates[number] = repository.backup(number).cluster.time_us
-    return repository.prune_below(oldest_needed(dates, now_us, round(keep_s * 1e6)) or numbers[0])
+    oldest = oldest_needed(dates, now_us, round(keep_s * 1e6)) or numbers[0]
+    if oldest == numbers[0] and len(dates) < len(numbers):  # none has expired, and any block may be in use
+        return 0
+    return repository.prune_below(oldest)

@@ -135,8 +135,10 @@ class _Keeper:
                 test.kill()
             await ended
             shutil.rmtree(self._scratch, ignore_errors=True)
-        last = ended.result()[1].decode(errors="replace").strip().rpartition("\n")[2]
-        if test.returncode in (1, 2) and last:
+        # Indented lines list details, such as the objects to thaw.
+        lines = ended.result()[1].decode(errors="replace").strip().splitlines()
+        last = next((line for line in reversed(lines) if not line.startswith(" ")), "")
+        if test.returncode in (1, 2, 3) and last:
             return last.removeprefix("the restore test failed: ")
         return f"its process ended with the status {test.returncode}" if test.returncode else ""
 

@@ -22,12 +22,14 @@ Segments hold committed entries, so those of two runs may overlap but cannot dis
 import heapq
 import re
 import zlib
+from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from io import BytesIO
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
@@ -54,6 +56,7 @@ SEALED_MAGIC: Final = b"quorate repository 3\n"
 _NO_KEY: Final = bytes(KEY_ID_BYTES)
 _SECRET: Final = ("backups/", "blocks/", "log/")
 _DAY_US: Final = 86_400_000_000
+_READ_AHEAD_COUNT: Final = 6
 _REFUSED_COUNT_MAX: Final = 20
 
 
@@ -246,6 +249,11 @@ class Repository:
         """Return the time of the last restore test, or 0. One in the future was dated by a wrong clock."""
         return max((time for time, _ in self._numbered("tested") if time <= now_us + CLOCK_ERROR_US_MAX), default=0)
 
+    def note_test(self, time_us: int) -> None:
+        """Record a successful restore test in place of all others, also those with a later date."""
+        self.write(f"tested/{time_us}", None)
+        self.discard([f"tested/{name}" for time, name in self._numbered("tested") if time != time_us])
+
     def advance(self, folder: str, number: int) -> None:
         """Add a number to a folder, and try to remove the lower ones."""
         self.write(f"{folder}/{number}", None)
@@ -311,12 +319,27 @@ class Repository:
 
     def rows(self, chain: Iterable[Segment], since: int) -> Iterator[tuple[int, Row]]:
         """Yield each row of one part's segments after a position once, with its own position."""
-        for segment in chain:
-            rows = self.read(str(segment), list[Row]) if segment.row_count else []
+        for segment, rows in self._read_each(chain):
             for index, row in enumerate(rows, segment.since + 1):
                 if (position := index if is_group(segment.part) else row[1]) > since:
                     yield position, row
             since = max(since, segment.position)
+
+    def _read_each(self, chain: Iterable[Segment]) -> Iterator[tuple[Segment, list[Row]]]:
+        """Yield segments with their rows. From S3, read ahead; an error is raised only when its segment is due."""
+
+        def read(segment: Segment) -> tuple[Segment, list[Row]]:
+            return segment, self.read(str(segment), list[Row]) if segment.row_count else []
+
+        if not self.is_metered:
+            yield from map(read, chain)
+            return
+        with ThreadPoolExecutor(_READ_AHEAD_COUNT) as threads:
+            begun = (threads.submit(read, segment) for segment in chain)
+            ahead = deque(islice(begun, _READ_AHEAD_COUNT))
+            while ahead:
+                yield ahead.popleft().result()
+                ahead.extend(islice(begun, 1))
 
     def prune(self, before_us: int) -> int:
         """Remove what no restore to this time or a later one needs; return the number of removed backups."""

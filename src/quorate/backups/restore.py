@@ -22,8 +22,10 @@ from quorate.backups.founding import (
     require_empty,
     require_equal,
 )
+from quorate.backups.objects import Unreadable
 from quorate.backups.repository import Digest, Image, Pair, is_group
 from quorate.backups.scratch import DiskMap
+from quorate.backups.thawing import is_cold, naming_cold_objects
 from quorate.backups.timeline import Point, Timeline
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError
@@ -86,16 +88,19 @@ async def restore(
     wanted = {f"keyspace.{name}": name for name in layout.keyspaces if only is None or name in only}
     ranges = {wanted[one.part]: one for one in backup.logged if one.part in wanted}
     leaderless = [name for name in wanted.values() if layout.keyspaces[name].is_leaderless]
+    with naming_cold_objects(timeline, point):
+        joined = {name: _joined(timeline, point, configs[0], name) for name in leaderless}
     contents = Contents(
         [partial(load, image) for image in backup.images if is_group(image.part)],
-        {name: _joined(timeline, point, configs[0], name) for name in leaderless},
+        joined,
         {name: pairs_of(image) for name, image in ranges.items()},
         timeline.repository.progress,
         amend,
     )
-    counts = await found_cluster(
-        contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None
-    )
+    with naming_cold_objects(timeline, point):
+        counts = await found_cluster(
+            contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None
+        )
     for name, image in ranges.items():
         report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
     for name, one in contents.leaderless.items():
@@ -191,6 +196,16 @@ async def rehearse(timeline: Timeline, report: Report) -> None:
     point = timeline.latest()
     with TemporaryDirectory(prefix="quorate-restore-") as scratch:
         await restore(timeline, point, [embedded_config(point.backup.cluster, Path(scratch))], report)
+    try:
+        await _compare_with_previous(timeline, point, report)
+    except Unreadable as error:
+        if not is_cold(error):
+            raise
+        report(f"the previous backup was not compared: {error}")
+    timeline.repository.note_test(time.time_ns() // 1_000)
+
+
+async def _compare_with_previous(timeline: Timeline, point: Point, report: Report) -> None:
     ends = {image.part: image for image in point.backup.logged if is_group(image.part)}
     for previous in islice(timeline.repository.newest_first(), 1, 2):
         for image in previous.logged:
@@ -200,7 +215,6 @@ async def rehearse(timeline: Timeline, report: Report) -> None:
                     await timeline.load_group(Point(previous, before_entry=(end.part, index + 1)), image, base)
                     require_equal(end.part, Digest(base.scan(b"", None)), end.digest)
                 report(f"{end.part}: backup {previous.number} with the log equals backup {point.backup.number}")
-    timeline.repository.advance("tested", time.time_ns() // 1_000)
 
 
 @contextmanager

@@ -15,6 +15,8 @@ from typing import Final, NamedTuple
 
 from msgspec.msgpack import decode
 
+from quorate.backups.objects import Unreadable
+from quorate.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
 from quorate.backups.range_backup import Row
 from quorate.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
 from quorate.kernel import Malformed
@@ -82,7 +84,13 @@ class Timeline:
 
     def end_of(self, backup: Backup) -> int:
         """Return the time up to which a backup and the log have all acknowledged writes."""
-        return min(max(image.time_us, self.reach(image).time_us) for image in backup.logged)
+        return min(map(self._end_of_part, backup.logged))
+
+    def _end_of_part(self, image: Image) -> int:
+        dates = [image.time_us, *(segment.time_us for segment in self.chain(image))]
+        if dates[-1] < image.time_us - CLOCK_ERROR_US_MAX:  # the clock has jumped back since
+            return max(dates)
+        return max(image.time_us, dates[-1])
 
     def date_of(self, point: Point, image: Image) -> str:
         """Return the time that a part has at a point."""
@@ -117,13 +125,33 @@ class Timeline:
 
     def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
         """Return the state before a time. Raise UsageError if the log does not cover it."""
-        for backup in self.repository.newest_first():
+        for backup in self._starts_for(time_us):
             own = [image for image in backup.logged if image.part == entry[0]]
             if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
                 if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
                     return self._with_cut(Point(backup, time_us, entry))
                 break
         raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
+
+    def _starts_for(self, time_us: int) -> Iterator[Backup]:
+        """Yield the backups before a time, newest first, without those that a clock which was behind has put there.
+
+        The log of such a backup has no date near that time, and an earlier backup is closer to it.
+        """
+        for backup in self.repository.newest_first():
+            if backup.cluster.time_us > time_us:
+                continue
+            dates = [backup.cluster.time_us, *(one.time_us for one in self.chain(backup.logged[0]))]
+            last_us = list(takewhile(lambda date: date <= time_us, dates))[-1]
+            is_near = time_us - last_us < 2 * QUIET_S_MAX * 1e6
+            if is_near or not any(last_us < date <= time_us for date in self._dates_below(backup.number)):
+                yield backup
+
+    def _dates_below(self, limit: int) -> Iterator[int]:
+        for number in self.repository.numbers():
+            if number < limit:
+                with suppress(Corrupt, Unreadable, UsageError):
+                    yield self.repository.backup(number).cluster.time_us
 
     def before_index(self, group: int, index: int) -> Point:
         """Return the state of a group before an entry, and that of other parts before the time of the entry."""
@@ -232,7 +260,7 @@ class Timeline:
         for number in self.repository.numbers():
             try:
                 backups.append(self.repository.backup(number))
-            except Corrupt as cause:
+            except (Corrupt, Unreadable) as cause:
                 yield f"warning: {cause}"
         for backup, next_us in zip(backups, [*(one.cluster.time_us for one in backups[1:]), None], strict=False):
             yield str(backup)

@@ -6,11 +6,14 @@ The child (`backups/keeper.py`) has no login. It asks its node over a socket, an
 import asyncio
 import logging
 import os
+import re
 import shutil
 import signal
 import socket
+import subprocess
 import sys
 import threading
+import time
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -29,6 +32,8 @@ log = logging.getLogger("quorate.backups")
 _SILENCE_S_MAX: Final = 300
 _CHECK_INTERVAL: Final = seconds(5)
 _CHECK_COUNT: Final = 4
+_PROBE_INTERVAL_S: Final = 2 * 3_600
+_PROBE_RETRY_S: Final = 120
 
 
 def send_message(writer: asyncio.StreamWriter, *fields: object) -> None:
@@ -52,6 +57,59 @@ async def take_backups(node: Node, duty: BackupDuty) -> None:
             await duty.run(partial(_run_child, node, duty))
 
 
+def _environment(settings: Backups) -> dict[str, str]:
+    return os.environ | settings.environment | {"PYTHONPATH": os.pathsep.join(sys.path)}
+
+
+class _Readiness:
+    """Checks the access of a node to the repository. It asks S3 rarely, because requests cost money."""
+
+    def __init__(self, node: int) -> None:
+        self._node = node
+        self._probed: tuple[Backups, str] | None = None
+        self._due_at = 0.0
+        self._result: subprocess.CompletedProcess[str]
+
+    def require(self, settings: Backups, keeper: int) -> None:
+        """Raise UsageError or OSError if this node could not continue the work of the keeper."""
+        keys, place = KeyRing(settings.key), settings.repository
+        if not keeper:
+            return
+        if "://" not in place:
+            if not Path(place, "nodes", str(keeper)).exists():
+                raise OSError(
+                    f"{place} is not shared with node {keeper}, so the backups would be lost with that machine"
+                )
+            names = [path.name for path in Path(place).glob("keys/*")]
+        elif keeper == self._node:
+            return
+        else:
+            names = self._keys_in_bucket(settings, keys.current)
+        used = [(int(match[1]), match[2]) for name in names if (match := re.fullmatch(r"(\d+)-(\w+)", name))]
+        if used:
+            keys.require(max(used)[1], "the repository")
+
+    def _keys_in_bucket(self, settings: Backups, own_key: str) -> list[str]:
+        if self._probed != (settings, own_key) or time.monotonic() >= self._due_at:
+            try:
+                self._result = subprocess.run(
+                    [sys.executable, "-P", "-m", "quorate.backups.probe", settings.repository, str(self._node)],
+                    env=_environment(settings),
+                    stdin=subprocess.DEVNULL,
+                    capture_output=True,
+                    text=True,
+                    timeout=_SILENCE_S_MAX,
+                    check=False,
+                )
+            except subprocess.TimeoutExpired:
+                raise OSError(f"{settings.repository} does not answer") from None
+            self._probed = (settings, own_key)
+            self._due_at = time.monotonic() + (_PROBE_RETRY_S if self._result.returncode else _PROBE_INTERVAL_S)
+        if self._result.returncode:
+            raise OSError(self._result.stderr.strip().rpartition("\n")[2] or "the check of its login was killed")
+        return self._result.stdout.split()
+
+
 class _Standby:
     """Reports that this node could not continue the backups of another one, long before it has to."""
 
@@ -59,6 +117,7 @@ class _Standby:
         self._node, self._duty, self._thread = node, duty, threading.Thread()
         # The last result, and how often in a row it was found. A new keeper needs a moment to write its mark.
         self._problem, self._count = "", 0
+        self._readiness = _Readiness(node.config.node)
         self._timer = node.env.background.every(node.env.clock, _CHECK_INTERVAL, self._begin, "check the repository")
         node.on_info.append(self._describe)
 
@@ -76,11 +135,9 @@ class _Standby:
             self._thread.start()
 
     def _check(self, settings: Backups, keeper: int) -> None:
-        problem, place = "", settings.repository
+        problem = ""
         try:
-            KeyRing(settings.key)
-            if keeper and "://" not in place and not Path(place, "nodes", str(keeper)).exists():
-                problem = f"{place} is not shared with node {keeper}, so the backups would be lost with that machine"
+            self._readiness.require(settings, keeper)
         except (UsageError, OSError) as cause:
             problem = str(cause)
         self._note(problem)
@@ -117,7 +174,7 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
             child = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "quorate.backups.keeper"),
                 stdin=other.fileno(),
-                env=os.environ | settings.environment | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                env=_environment(settings),
                 start_new_session=True,
             )
         node.on_look.append(hurry)
