@@ -194,7 +194,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The last backup is older than 26 hours, or the log is no longer archived.
+          summary: The last backup is older than 26 hours, the log is not archived or has a gap, or a prune fails.
           runbook: docs/runbook.md#quoratebackupstale
       - alert: QuorateRestoreUntested
         expr: >-

@@ -172,6 +172,7 @@ def test_the_documented_rights_suffice_with_object_lock(mc, make_cluster, tmp_pa
         db.objects("uploads").put("video", (bytes([at]) * (1 << 20) for at in range(100)))
         archive(cluster, db)
         run(cluster, f"backup create {URL}")
+        archive(cluster, db)
         assert "gap" not in run(cluster, f"backup list {URL}")
         pruned = subprocess.run(
             [*QUORATE, "backup", "prune", URL, "--keep", "0s", "--backup-key", cluster.directory / "key"], check=False

@@ -90,7 +90,7 @@ def _profile() -> dict[str, str]:
     settings: dict[str, str] = {}
     for section in filter(files.has_section, (f"profile {name}", name)):
         settings.update(files[section])
-    found = {key: settings[key] for key in _LOGIN_KEYS if key in settings}
+    found: dict[str, str] = {key: settings[key] for key in _LOGIN_KEYS if key in settings}
     if "region" in settings and not os.environ.keys() & {"AWS_REGION", "AWS_DEFAULT_REGION"}:
         found["aws_region"] = settings["region"]
     return found

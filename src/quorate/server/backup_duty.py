@@ -29,7 +29,7 @@ _KEEPER: Final = b"backup:keeper"
 _AWAITED: Final = b"backup:awaited"
 _PROBLEMS: Final = b"backup:problems"
 _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
-# These have a key of their own, because version 0.3.0 would show them for ever after a rollback.
+# These have a key of their own, because version 0.3.0 would show them forever after a rollback.
 _SIDE_PROBLEMS: Final = b"backup:side-problems"
 _SIDE_FAILURES: Final = {"prune": "old backups were not removed", "gap": "a gap in the archived log was found"}
 _LOOK_S: Final = 0.5

@@ -214,6 +214,9 @@ class Exports:
         """Like `keep_recent`, and keep all entries that the archive lacks on disk."""
         self.keep_recent()
         context = self._context
+        if self._members.first.is_witness or context.config.audit:  # it would never learn what is archived
+            self._drop_unarchived()
+            return
         if self._unarchived is None:
             reserve_bytes = context.config.storage.free_bytes_min
             self._unarchived = Unarchived(context.env.disk, context.wal.directory, reserve_bytes)
@@ -223,6 +226,13 @@ class Exports:
             self._unarchived.release(group, self._archived.get(f"group.{group}", 0) - 1)
             recent.keep_in(self._unarchived)
         self._unarchived.fit()
+
+    def _drop_unarchived(self) -> None:
+        if self._unarchived is not None:
+            for recent in self._recent.values():
+                recent.keep_in(None)
+            self._unarchived.clear()
+            self._unarchived = None
 
     def _note_archived(self) -> None:
         positions: dict[str, int] = {}
@@ -333,12 +343,8 @@ class Exports:
         for handle in [handle for handle, (_, _, used_at) in self._views.items() if used_at < limit]:
             self._views.pop(handle)[1].close()
         while self._recent and self._used_at < limit:
-            group, recent = self._recent.popitem()
-            recent.keep_in(None)
-            self._members.groups[group].on_committed = None
-        if self._unarchived is not None and not self._recent:
-            self._unarchived.clear()
-            self._unarchived = None
+            self._drop_unarchived()
+            self._members.groups[self._recent.popitem()[0]].on_committed = None
         self._keep_versions()
 
 

@@ -98,12 +98,18 @@ def test_unarchived_files_of_format_1_are_read_unless_damaged_or_of_another_dire
             list(Unarchived(disk, directory_id, 0).between(1, 4, 5))
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_root_leaves_its_files_to_the_owner_of_the_repository(tmp_path):
-    (mount := tmp_path / "mount").mkdir()
-    os.chown(mount, 4321, 4322)
-    open_objects(str(mount / "repository")).create("blocks/1", b"")
-    assert {(path.stat().st_uid, path.stat().st_gid) for path in mount.rglob("*")} == {(4321, 4322)}
+def test_root_leaves_its_files_to_the_owner_of_the_repository(tmp_path, monkeypatch):
+    owners = {}
+
+    def chown(path, *owner):
+        owners[os.stat(path).st_ino] = owner
+
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    for name in ("lchown", "fchown"):
+        monkeypatch.setattr(os, name, chown)
+    open_objects(str(tmp_path / "repository")).create("blocks/1", b"")
+    mount = tmp_path.stat()
+    assert owners == {path.stat().st_ino: (mount.st_uid, mount.st_gid) for path in tmp_path.rglob("*")}
 
 
 def test_a_standby_needs_the_newest_key_of_the_repository(tmp_path):
