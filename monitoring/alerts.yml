@@ -186,6 +186,13 @@ groups:
         annotations:
           summary: A node has refused its configuration or certificate, and may not be able to restart.
           runbook: docs/runbook.md#quoratereloadfailed
+      - alert: QuorateBackupForked
+        expr: max by (job) (quorate_backup_is_forked) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: Two clusters have written to one repository, or the cluster has moved.
+          runbook: docs/runbook.md#quoratebackupforked
       - alert: QuorateBackupStale
         expr: >-
           time() - max by (job) (max_over_time(quorate_backup_time_seconds[7d])) > 26 * 3600

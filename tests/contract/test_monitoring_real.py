@@ -37,6 +37,7 @@ CASES = {
     "ReplicaBehind": ("quorate_replicas_behind{}", "1x60", "0x60", {"quorate_peer_lag_entries{}": "10000x60"}),
     "QueueUnattended": ("quorate_queue_workers{}", "0x60", "1x60", {'quorate_queue_jobs{state="ready",}': "5x60"}),
     "MixedVersions": ('quorate_build_info{version="1",}', "1x130", "1x99", {'quorate_term{instance="b",}': "1x130"}),
+    "BackupForked": ("quorate_backup_is_forked{}", "1x60", "0x60", {}),
     "AccessDenied": ("quorate_requests_denied_total{}", "0+5x60", "0+3x60", {}),
     "CertificateCritical": ("quorate_certificate_expiry_time_seconds{}", "170000x60", "180000x60", {}),
     "CertificateExpiring": ("quorate_certificate_expiry_time_seconds{}", "1200000x60", "1220000x60", {}),

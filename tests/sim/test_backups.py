@@ -47,7 +47,7 @@ class Memory(dict[str, bytes]):
         return self[name]
 
     def names(self, folder: str) -> list[str]:
-        return [name.partition("/")[2] for name in self if name.startswith(f"{folder}/")]
+        return [name.removeprefix(f"{folder}/") for name in self if name.startswith(f"{folder}/")]
 
     def delete(self, name: str) -> None:
         self._change()

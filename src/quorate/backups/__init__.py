@@ -9,10 +9,13 @@ it.
 """
 
 from quorate.backups.archiver import Archiver
+from quorate.backups.histories import Histories, split_location, warnings_of
 from quorate.backups.objects import open_objects
+from quorate.backups.ownership import Ownership
 from quorate.backups.progress import Progress
 from quorate.backups.repository import Repository
 from quorate.backups.restore import embedded_config, local_configs, rehearse, restore, serving
+from quorate.backups.source import Source
 from quorate.backups.stopped import back_up_stopped
 from quorate.backups.table_search import TableSearch
 from quorate.backups.timeline import Point, Timeline

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count
@@ -14,6 +14,7 @@ from quorate.backups.expiry import remove_expired
 from quorate.backups.images import add_backup, readable, store_pairs
 from quorate.backups.log_pieces import pieces_after
 from quorate.backups.objects import Unreadable
+from quorate.backups.ownership import Ownership
 from quorate.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
 from quorate.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.backups.source import Relay, Source
@@ -63,7 +64,7 @@ class Archiver:
         # Set while there is a backup, and the log continues it.
         self.is_following = asyncio.Event()
         self._on_outcome = on_outcome
-        self._repository = repository
+        self.ownership = Ownership(repository, report)
         self._report = report
         self._keep_s = keep_s
         # The log has its own connections, so that it is archived during a backup.
@@ -87,6 +88,10 @@ class Archiver:
         self._is_hurried = asyncio.Event()
         self._on_archived: Callable[[], None] | None = None
 
+    @property
+    def _repository(self) -> Repository:
+        return self.ownership.repository
+
     def hurry(self, on_archived: Callable[[], None]) -> None:
         """Make `follow` archive the log at once, and call back if that succeeds. It replaces a waiting callback."""
         self._on_archived = on_archived
@@ -104,13 +109,13 @@ class Archiver:
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
-        backup = await self._add(is_full=is_full)
+        backup = await self._add(self.ownership.claim, is_full=is_full)
         if self._keep_s is not None:
             remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
         return backup
 
     async def _add_and_try_to_prune(self) -> None:
-        backup = await self._add(is_full=False)
+        backup = await self._add(self.ownership.renew, is_full=False)
         if self._keep_s is None:
             return
         try:
@@ -121,11 +126,12 @@ class Archiver:
         else:
             self._on_outcome("prune", "")
 
-    async def _add(self, *, is_full: bool) -> Backup:
+    async def _add(self, claim: Callable[[Source, exports.Description], Awaitable[None]], *, is_full: bool) -> Backup:
         async with self._lock:
             with closing(self._source):
+                await claim(self._source, cluster := await self._source.describe())
                 try:
-                    backup = self._newest = await self._create(is_full=is_full)
+                    backup = self._newest = await self._create(cluster, is_full=is_full)
                 finally:
                     self._begun = {}
                 self._time.has_gone_back = False
@@ -135,18 +141,10 @@ class Archiver:
                 await self._publish(self._source, "backup", backup.cluster.time_us)
         return backup
 
-    async def _create(self, *, is_full: bool) -> Backup:
-        source, repository = self._source, self._repository
-        repository.claim(cluster := await source.describe())
+    async def _create(self, cluster: exports.Description, *, is_full: bool) -> Backup:
+        repository = self._repository
         number = repository.highest("backups") + 1
         parent = readable(repository, number - 1, self._report)
-        # After a gap, the log may end before or after the last backup.
-        for head in (*_starts(parent).values(), *self._ends().values()):
-            if is_group(head.part):
-                with suppress(HistoryCollected):
-                    await source.on_any(
-                        partial(source.open_log, part=head.part, since=head.position, checksum=head.checksum)
-                    )
         return await add_backup(
             repository, None if is_full else parent, partial(self._save, number, cluster), self._report
         )
@@ -178,6 +176,7 @@ class Archiver:
         after = await source.describe()
         if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
             return await self._save(number, after, parents)
+        await self.ownership.confirm(source, after)
         backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
         return backup
 
@@ -227,16 +226,32 @@ class Archiver:
             self._report(f"warning: the metrics of the nodes were not updated: {cause}")
 
     async def follow(self, next_backup: Callable[[float], float], interval_s: float) -> None:
-        """Archive the log forever. Outages are reported and retried; only another history ends it with an error.
+        """Archive the log forever. Outages are reported and retried; only another cluster ends it with an error.
 
         Args:
             next_backup: Returns when a backup is due, given the time of the last one, both in seconds since 1970.
             interval_s: The pause between two segments.
         """
         with closing(self._log_source):
-            self._repository.claim(await self._log_source.describe())
+            while True:
+                cluster = await self._log_source.describe()
+                try:
+                    await self.ownership.claim(self._log_source, cluster)
+                except Fenced:
+                    await self.ownership.claim(self._log_source, cluster)  # begins another history
+                try:
+                    await self._follow_history(next_backup, interval_s)
+                except Fenced as cause:
+                    self._report(f"warning: {cause}")
+                self.is_following.clear()
+                self._since_idle_round.forget()
+                await asyncio.sleep(1)
+
+    async def _follow_history(self, next_backup: Callable[[float], float], interval_s: float) -> None:
+        with closing(self._log_source):
             self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
             tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
+            tasks.append(asyncio.create_task(self.ownership.watch(self._log_source.fork())))
             try:
                 if self._newest is None:
                     await self._add_and_try_to_prune()
@@ -259,6 +274,8 @@ class Archiver:
                 try:
                     self._source.addresses = list(self._log_source.addresses)
                     await self._add_and_try_to_prune()
+                except Fenced:
+                    raise
                 except (OperationError, Corrupt, OSError) as cause:
                     self._report(f"warning: {cause}; the next attempt is in {_RETRY_S:g} s")
                     self._on_outcome("backup", str(cause))
@@ -318,6 +335,7 @@ class Archiver:
             await self._check_repository(cluster, heads)
             self._look_for_test(cluster)
             self._since_check.start()
+        await self.ownership.confirm(self._log_source, cluster)
         if not await self._poll(cluster, heads):
             return False
         if self._untold_count <= 0:

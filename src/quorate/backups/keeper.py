@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.backups.archiver import Archiver
+from quorate.backups.histories import history_location
 from quorate.backups.objects import open_objects
 from quorate.backups.repository import Repository
 from quorate.kernel import NodeId
@@ -78,7 +79,7 @@ class _Keeper:
             self._archiver, every_s = archiver, settings.seconds("every")
             jobs = (
                 archiver.follow(lambda last_s: last_s + every_s, settings.seconds("log_every")),
-                self._test_regularly(archiver, repository),
+                self._test_regularly(archiver),
                 self._wait_for_rotation(repository.keys),
             )
             await next(iter(asyncio.as_completed(jobs)))
@@ -90,7 +91,7 @@ class _Keeper:
         while KeyRing(self._settings.key).current == keys.current:  # noqa: ASYNC110
             await asyncio.sleep(1)
 
-    async def _test_regularly(self, archiver: Archiver, repository: Repository) -> None:
+    async def _test_regularly(self, archiver: Archiver) -> None:
         if not self._settings.test_every:
             self._note("test", "")
             await asyncio.Event().wait()
@@ -99,13 +100,13 @@ class _Keeper:
             await archiver.is_following.wait()
             tested_us = 0
             with suppress(OSError):  # the test reports it
-                tested_us = repository.tested_us(time.time_ns() // 1_000)
+                tested_us = archiver.ownership.repository.tested_us(time.time_ns() // 1_000)
             if (left_s := tested_us / 1e6 + every_s - time.time()) > 0:
                 self._note("test", "")
                 await asyncio.sleep(left_s)
             with archiver.testing():
                 try:
-                    cause = await self._test()
+                    cause = await self._test(history_location(self._settings.repository, archiver.ownership.number))
                 except OSError as error:
                     cause = str(error)
             self._note("test", cause)
@@ -114,11 +115,11 @@ class _Keeper:
             else:
                 self._say("the restore test passed")
 
-    async def _test(self) -> str:
+    async def _test(self, location: str) -> str:
         """Return why a restore test fails. It has its own process, because the log must be archived meanwhile."""
         self._scratch.mkdir(0o700, parents=True, exist_ok=True)
         test = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "quorate", "backup", "test", self._settings.repository),
+            *(sys.executable, "-P", "-m", "quorate", "backup", "test", location),
             env=os.environ | {"TMPDIR": str(self._scratch), "QUORATE_BACKUP_KEY": self._settings.key},
             stdin=DEVNULL,
             stdout=DEVNULL,

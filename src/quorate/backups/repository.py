@@ -9,6 +9,7 @@
     nodes/ID           empty; by it, the other nodes see that they share a directory with the one that writes
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
+    writers/N          who writes here, and who below `histories/`; see that module
 
 Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
 body is sealed with the name as its context (`runtime/encryption.py`), and blocks are named by a keyed hash. The
@@ -208,12 +209,16 @@ class Repository:
 
     def claim(self, cluster: exports.Description) -> None:
         """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key."""
+        self.require_cluster(cluster)
+        self._require_newest_key()
+
+    def require_cluster(self, cluster: exports.Description) -> None:
+        """Like `claim`, but leave the keys alone. A copy of the cluster passes too; see `ownership`."""
         if not self.is_metered:
             self._require_identity(cluster)
         elif not self.objects.names("cluster") or self.objects.names("identity") != [cluster.history]:
             self._require_identity(cluster)
             self.write(f"identity/{cluster.history}", None)
-        self._require_newest_key()
 
     def _require_identity(self, cluster: exports.Description) -> None:
         identity = "cluster/identity"

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from msgspec.msgpack import decode
 
+from quorate.backups.chains import require_one_history
 from quorate.backups.objects import Unreadable
 from quorate.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
 from quorate.backups.range_backup import Row
@@ -106,10 +107,12 @@ class Timeline:
                 )
 
     def require_complete(self) -> None:
-        """Raise Corrupt if an object is missing that the latest state needs. This reads names, and no data."""
+        """Raise Corrupt if an object is missing that the latest state needs, or its log is from two clusters."""
         self._require_no_gap(backup := next(self.repository.newest_first()))
         if missing := backup.blocks.keys() - self.repository.objects.names("blocks"):
             raise Corrupt(f"blocks/{min(missing)} is missing from the repository")
+        for image in backup.logged:
+            require_one_history(self.repository, self.chain(image))
 
     def latest(self) -> Point:
         """Return the newest backup with all of the log."""
@@ -207,6 +210,7 @@ class Timeline:
 
     async def load_group(self, point: Point, image: Image, base: Base) -> KeyValueStore:
         """Write the state of a group at a point to an empty base."""
+        require_one_history(self.repository, [image, *self._up_to(point, image)])
         await restore_chunks(base, chunks_of(image.meta or b"", self.repository.pairs(image), _CHUNK_BYTES))
         group = int(image.part.removeprefix("group."))
         state = open_state(base, group=group, group_count=point.backup.cluster.layout.group_count)
@@ -245,11 +249,15 @@ class Timeline:
             yield from overlay(self.repository.pairs(image), ordered)
 
     def _needed(self, point: Point, image: Image) -> Iterator[Segment]:
+        """Yield the segments up to a point, and show the progress."""
+        chain = list(self._up_to(point, image))
+        yield from self.repository.progress.each(f"replaying {image.part}", chain, len(chain), "pieces of the log")
+
+    def _up_to(self, point: Point, image: Image) -> Iterator[Segment]:
         """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
         reached: Image | Segment = image
         part, stop_index = point.before_entry
-        chain = self.chain(image)
-        for segment in self.repository.progress.each(f"replaying {image.part}", chain, len(chain), "pieces of the log"):
+        for segment in self.chain(image):
             if reached.position + 1 >= stop_index if part == image.part else reached.time_us >= point.before_us:
                 return
             yield (reached := segment)
@@ -303,7 +311,9 @@ class Timeline:
             except Corrupt as cause:
                 yield str(cause)
         try:
-            self._require_no_gap(next(repository.newest_first()))
+            self._require_no_gap(backup := next(repository.newest_first()))
+            for image in backup.logged:
+                require_one_history(repository, [image, *self.chain(image)])
         except Corrupt as cause:
             yield str(cause)
 

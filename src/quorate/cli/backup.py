@@ -25,9 +25,11 @@ from quorate.cli.backup_options import (
     RepositoryArgument,
     covering,
     export_keys,
+    open_for_writing,
     open_repository,
     parse_time,
 )
+from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
@@ -64,7 +66,7 @@ def _create(
     """Back up all data of a running cluster, or of stopped nodes. Only the keys that changed are stored."""
     if partial and not sources:
         raise UsageError("--partial needs --from")
-    _archive(access, open_repository(location, backup_key), keep, lambda archiver: archiver.create(is_full=full))
+    _archive(access, open_for_writing(location, backup_key), keep, lambda archiver: archiver.create(is_full=full))
 
 
 @app.command("create")
@@ -101,7 +103,7 @@ def follow(
     unblock_output()
     next_backup = _schedule(every)
     _archive(
-        access, open_repository(location, backup_key), keep, lambda archiver: archiver.follow(next_backup, interval)
+        access, open_for_writing(location, backup_key), keep, lambda archiver: archiver.follow(next_backup, interval)
     )
 
 
@@ -130,7 +132,8 @@ def search(
     if (word is None) == (table is None) or (table is None and (database or since)):
         raise UsageError("give the REPOSITORY and a WORD, or --table; --database and --since need --table")
     timeline, line = _timeline(location, backup_key), ""
-    if timeline.repository.objects.names("nodes"):  # the cluster archives its log, and the mistake may be seconds old
+    root, _number = backups.split_location(location)
+    if backups.open_objects(root).names("nodes"):  # the cluster archives its log, and the mistake may be seconds old
         timeline = covering(timeline, time.time_ns() // 1_000, _SEARCH_LAG_S_MAX)
     if table is None:
         for line in timeline.search((word or "").encode()):
@@ -285,6 +288,8 @@ def decrypt(
 
 app.command()(copy)
 app.command()(undo)
+app.command()(owner)
+app.command()(detach)
 app.command("pack")(data.save)
 app.command("merge")(data.join)
 
@@ -292,6 +297,10 @@ app.command("merge")(data.join)
 def _timeline(location: str, key_file: str) -> "backups.Timeline":
     from quorate import backups
 
+    # After `init --for-restore`, the file `env` names the repository of a cluster that does not exist yet.
+    while location.endswith("/restored") and not backups.open_objects(location).names("cluster"):
+        echo(f"warning: {location} is still empty; reading the backups from before the restore", err=True)
+        location = location.removesuffix("/restored")
     return backups.Timeline(open_repository(location, key_file))
 
 

@@ -37,6 +37,30 @@ def export_keys(key_file: str, *, encrypts: bool) -> "KeyRing | None":
 
 
 def open_repository(location: str, key_file: str) -> "backups.Repository":
+    """Return the history that a location names; by default that of the owner."""
+    from quorate import backups
+
+    root, number = backups.split_location(location)
+    histories = backups.Histories(_open(root, key_file))
+    if number is not None:
+        return histories.repository(number)
+    record = histories.read()
+    for warning in backups.warnings_of(record):
+        echo(warning, err=True)
+    return histories.of_owner(record)
+
+
+def open_for_writing(location: str, key_file: str) -> "backups.Repository":
+    """Return a whole repository, in which a writer finds its history by itself."""
+    from quorate import backups
+
+    root, number = backups.split_location(location)
+    if number is not None:
+        raise UsageError(f"this command needs the whole repository: {root}")
+    return _open(root, key_file)
+
+
+def _open(location: str, key_file: str) -> "backups.Repository":
     """Return a repository that shows its progress on standard error."""
     from quorate import backups
     from quorate.runtime.encryption import KeyRing

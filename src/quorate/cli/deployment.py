@@ -41,9 +41,10 @@ def init(
         raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
     shown = shlex.quote(str(directory))
     if for_restore:
-        rewrite_for_restore(directory, ids := for_restore.split(","))
+        old = rewrite_for_restore(directory, ids := for_restore.split(","))
         options = " ".join(f"--config {shown}/node-{one}.toml" for one in ids)
-        echo(f"The previous files end in .old. Run:\n  quorate backup restore REPOSITORY {options}")
+        command = f"quorate backup restore {shlex.quote(old or 'REPOSITORY')} {options}"
+        echo(f"The previous files end in .old. Run:\n  . {shown}/env\n  {command}")
         return
     if add:
         node, commands = write_next_node(directory, add, replace)

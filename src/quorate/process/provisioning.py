@@ -116,14 +116,19 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     ]
 
 
-def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
-    """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`."""
+def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
+    """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`.
+
+    Returns:
+        The repository that has the backups of the old cluster; empty if the files name none.
+    """
     try:
         configs = {path: parse_toml(read_text(path), str(path)) for path in sorted(directory.glob("node-*.toml"))}
         own = {str(config["node"]): config for config in configs.values()}
         tables = {table: {node: own[node][table][node] for node in nodes} for table in ("peers", "redis")}
     except (KeyError, TypeError) as cause:
         raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
+    old: str = own[nodes[0]].get("backups", {}).get("repository", "")
     for path, config in configs.items():
         _write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
@@ -131,6 +136,7 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> None:
             config["backups"]["repository"] = f"{repository.rstrip('/')}/restored"
         _write_config(path, config | tables)
     _write_env(directory, own[nodes[0]] | tables)
+    return old.replace("${dir}", str(directory))
 
 
 def _check_hosts(hosts: Sequence[str]) -> None:

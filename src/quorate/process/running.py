@@ -8,6 +8,7 @@ import os
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -167,6 +168,8 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         node = Node(
             env, config, tracer=tracer, make_base=make_base, server_tls=tls.get("peer"), client_tls=tls.get("dial")
         )
+        node.members.data_path = str(directory.resolve())
+        node.members.host_name = socket.gethostname()
         node.version, node.listening_span, node.why_not_new = __version__, listening_span(config), why_not_new
         node.watches_splits = bool(config.listen.peer)
         _keep_formats(node, directory)

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from quorate.kernel import NodeId
 from quorate.kernel.errors import QuorateError
+from quorate.server.backup_writer import FORKED, fork_report
 from quorate.server.config import Backups
 from quorate.server.majorities import has_majority
 from quorate.server.members import Members
@@ -185,6 +186,10 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             if isinstance(problems := members.query([b"HVALS", key]), list):
                 info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
         info.counters["backup_problems"] = len(info.backup_problems)
+    if forks := fork_report(members):
+        info.backup_problems.append(FORKED + forks)
+    if settings.repository or info.restorable_ms:
+        info.counters["backup_is_forked"] = int(bool(forks))
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
 
 

@@ -5,6 +5,7 @@
     CUT history [ALL]          → a time: all groups have decided the joint commits up to it (see `store/decisions.py`).
                                  With ALL, it is after all acknowledged commits, which costs an entry in each range
     OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
+    WRITER history …           see `backup_writer`
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
     KEEP keyspace time         keeps a time of a keyspace in ranges readable for two minutes
     DONE history (name ms)*    stores the times that all nodes report as metrics. With the name `backup:archived`, the
@@ -33,6 +34,9 @@ from quorate.kernel import GroupId, Instant, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageError, TooLarge, Unreachable
 from quorate.protocols.ordering import Entry
 from quorate.replication import stamp_of
+from quorate.server.backup_writer import Place as Place  # noqa: PLC0414  (part of this protocol)
+from quorate.server.backup_writer import Writer as Writer  # noqa: PLC0414
+from quorate.server.backup_writer import run_writer
 from quorate.server.config import Keyspace, Site
 from quorate.server.formats import Formats
 from quorate.server.members import Members
@@ -192,6 +196,9 @@ class Exports:
                 if int(time) > decisions.decided_until(self._members.first.state):
                     raise Refused("the time of a view must be the result of CUT")
                 return encode(await self._open(part.decode(errors="replace"), at=int(time)))
+            case [b"WRITER", history, *words]:
+                await self._require(history)
+                return await run_writer(self._members, words)
             case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"KEEP", name, time] if _is_number(time) and int(time) < 1 << 63:

@@ -61,6 +61,9 @@ class Members:
         self.redis_addresses: dict[NodeId, str] = {NodeId(int(node)): text for node, text in config.redis.items()}
         # The addresses in the greetings that this node has received while it rejoins.
         self.told_addresses: dict[NodeId, Address] = {}
+        # Where this node runs. A real process sets the absolute path and the name of its machine.
+        self.data_path = config.data
+        self.host_name = ""
         self._env = env
         self._config = config
         self._links = links

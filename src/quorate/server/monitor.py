@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.doors.http import GroupRow, Overview, RangeRow, render_metrics
 from quorate.kernel import MILLISECOND
+from quorate.server.backup_writer import FORKED
 from quorate.server.config import Config
 from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
@@ -136,7 +137,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
     for problem in (*info.failures, *info.recent_failures):
         yield "QuorateBackgroundFailure", "ticket", f"On this node, {problem}."
     for problem in info.backup_problems:
-        yield "QuorateBackupStale", "ticket", f"Backups: {problem}."
+        alert = "QuorateBackupForked" if problem.startswith(FORKED) else "QuorateBackupStale"
+        yield alert, "ticket", f"Backups: {problem}."
     for problem in info.clock_problems:
         yield "QuorateClockWrong", "ticket", f"On this node, {problem}."
     for peer in info.peers:

@@ -64,6 +64,7 @@ NODE: Final = {
     "log_spool_bytes": "Compacted entries that are kept on disk for peers that are catching up.",
     "quota_used_percent": "How much of its quota the fullest bucket or user has.",
     "backup_problems": "How many of these fail: the log or its continuity, backups, prunes, restore tests, access.",
+    "backup_is_forked": "1 if a copy of the cluster has written to its repository, or it is such a copy.",
     "backup_time_seconds": "When the last backup ended, in seconds since 1970.",
     "backup_log_time_seconds": "Up to when the log is archived, in seconds since 1970; updated within ten minutes.",
     "restore_test_time_seconds": "When a restore test last succeeded, in seconds since 1970.",
