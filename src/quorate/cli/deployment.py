@@ -28,6 +28,9 @@ def init(
         str, typer.Option(help="Where the cluster backs itself up: a directory, s3://bucket/prefix, or none.")
     ] = "",
     keep: Annotated[str, typer.Option(help="How much of the past the backups can restore. Default: 7d.")] = "",
+    mount: Annotated[
+        str, typer.Option(help="Where each host mounts its data volume; a node does not start without it.")
+    ] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.kernel.errors import UsageError
@@ -39,6 +42,8 @@ def init(
         raise UsageError("--replace needs --add with the host of the new node")
     if (backups or keep) and (add or for_restore):
         raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
+    if mount and (add or for_restore):
+        raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
     shown = shlex.quote(str(directory))
     if for_restore:
         old = rewrite_for_restore(directory, ids := for_restore.split(","))
@@ -55,7 +60,14 @@ def init(
             question = "Where should the backups go (a directory that all nodes share, s3://bucket/prefix, or none)?"
             backups = typer.prompt(question, None if hosts else str(directory / "backups")).strip()
             keep = keep or (typer.prompt("How long should they be kept?", "7d") if backups != "none" else "")
-        write_cluster(directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d")
+            if hosts and not mount:
+                question = "Where is the data volume mounted (leave empty for the root disk)?"
+                mount = typer.prompt(question, "", show_default=False).strip()
+        write_cluster(
+            directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d", mount=mount
+        )
+        if hosts and not mount:
+            echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
         if backups in ("", "none"):
             echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
         echo(f"Keep a copy of {shown}/backup-key elsewhere: backups cannot be restored without it.")

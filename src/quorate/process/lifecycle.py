@@ -8,8 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.kernel.errors import ConfigError, Refused
+from quorate.kernel.errors import ConfigError, Refused, StorageError
 from quorate.process.backup_process import take_backups
+from quorate.process.mount import require_mount
 from quorate.runtime import Certificates, report_ready
 from quorate.server import BackupDuty, Config, Server, changed_keys, with_reloadable
 from quorate.store import OK, Answer, Reply
@@ -131,7 +132,8 @@ class Lifecycle:
         try:
             wanted = await asyncio.to_thread(self._read)
             certificates = await asyncio.to_thread(open_certificates, wanted)
-        except ConfigError as cause:
+            require_mount(wanted)
+        except (ConfigError, StorageError) as cause:
             raise Refused(f"the node would not start again: {cause}") from cause
         if fixed := [key for key in changed_keys(self._server.node.config, wanted) if key in _OF_THE_DIRECTORY]:
             raise Refused(f"the node would not start again with its data, because {fixed[0]} has changed; undo that")

@@ -31,7 +31,9 @@ quorate_dir=${quorate_dir%%/*}
 Table = dict[str, Any]
 
 
-def write_cluster(directory: Path, hosts: Sequence[str], port: int, *, backups: str = "", keep: str = "7d") -> None:
+def write_cluster(
+    directory: Path, hosts: Sequence[str], port: int, *, backups: str = "", keep: str = "7d", mount: str = ""
+) -> None:
     """Write the files for one node on each host, with `port` for Redis clients. Raise UsageError before writing."""
     _check_hosts(hosts)
     if directory.exists() and any(directory.iterdir()):
@@ -57,6 +59,9 @@ def write_cluster(directory: Path, hosts: Sequence[str], port: int, *, backups: 
         "access": {"http_login": ["status", "registry"], "trail_key": passwords["trail-key"]},
     }
     config["backups"] = _backups_table(directory, hosts, backups, keep)
+    if mount:
+        config["storage"] = {"mount": mount}
+        config["data"] = _data_on(Path(mount), directory, hosts, config["data"])
     nodes = [_add_node(config, node, host) for node, host in enumerate(hosts, 1)]
     for own, host in zip(nodes, hosts, strict=True):
         _write_node(directory, own, host)
@@ -65,6 +70,14 @@ def write_cluster(directory: Path, hosts: Sequence[str], port: int, *, backups: 
     add_key(directory / "backup-key")
     _write_secret(directory / ".gitignore", "*\n")
     _write_env(directory, config)
+
+
+def _data_on(mount: Path, directory: Path, hosts: Sequence[str], usual: str) -> str:
+    if not mount.is_absolute():
+        raise UsageError(f"--mount must be an absolute path, got {str(mount)!r}")
+    if hosts[0] in _LOOPBACK and not directory.resolve().is_relative_to(mount.resolve()):
+        raise UsageError(f"nodes on this machine keep their data in {directory}, which is not below {mount}")
+    return usual if Path(usual).is_relative_to(mount) else str(mount / "quorate")
 
 
 def _backups_table(directory: Path, hosts: Sequence[str], repository: str, keep: str) -> Table:

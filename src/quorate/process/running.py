@@ -35,6 +35,7 @@ from quorate.process.local_configs import (
 )
 from quorate.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
 from quorate.process.migration import is_converting, migrate, read_settings, with_first_meaning, write_settings
+from quorate.process.mount import require_mount
 from quorate.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.process.tracing import open_tracer
 from quorate.runtime import (
@@ -116,6 +117,7 @@ async def serve_real(
         Corrupt: Its files are damaged, and its peers cannot replace them; the message says where and what to do.
         OSError: An address cannot be bound, or the directory cannot be written.
     """
+    require_mount(config)
     certificates = certificates or open_certificates(config)
     damage = DamagedDirectory(config, certificates, has_grown=bool(why_not_new))
     start = partial(_start, config, certificates, owns_process=owns_process)

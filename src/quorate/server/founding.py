@@ -52,7 +52,10 @@ FOUNDING_FORMAT: Final = 4
 _MAGIC: Final = b"QRFOUND1"
 _SIGHTING_SPAN: Final = seconds(5)
 """A founder that greeted longer ago may have its own directory back."""
-_SUPERSEDED: Final = f"the cluster no longer accepts this data directory, which is damaged or outdated. {REMEDY}"
+_SUPERSEDED: Final = (
+    "the cluster no longer accepts this data directory, which is damaged or outdated. If the node has run without its "
+    f"volume, the current directory is hidden below the mount point: unmount the volume to get it back. {REMEDY}"
+)
 _OF_REMOVED: Final = -2
 """The directory of a removed node in greetings. It gets no more entries, so only a greeting can tell it."""
 _REMOVED_COUNT_MAX: Final = 64

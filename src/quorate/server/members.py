@@ -36,7 +36,8 @@ SPARES: Final = b"members:spares"
 REPLACED: Final = (
     "the data directory of this node was replaced. The old one held votes and acknowledged writes, so the node takes "
     "no part until the other members admit it. That needs Raft, a finalized upgrade, and a majority of every group "
-    "and range without this node. Otherwise put the directory back, or replace the node by one with a new id"
+    "and range without this node. Until then you can put the directory back, but not afterwards. "
+    "Otherwise replace the node by one with a new id"
 )
 
 

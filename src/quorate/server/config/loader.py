@@ -167,7 +167,7 @@ def check(config: Config, *, name: str = "configuration") -> None:
     for table in ("limits", "timing", "storage"):
         for key, value in msgspec.structs.asdict(getattr(config, table)).items():
             least, most = _RANGES.get(key, (1, 1 << 40))
-            if not least <= value <= most:
+            if not isinstance(value, str) and not least <= value <= most:
                 raise ConfigError(f"{name}: {table}.{key}: must be from {least} to {most}, got {value}")
     if config.limits.all_clients_bytes_max < config.limits.client_bytes_max:
         raise ConfigError(f"{name}: limits: all_clients_bytes_max must be at least client_bytes_max")

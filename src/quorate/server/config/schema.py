@@ -159,6 +159,12 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     scrub_interval_s: int = 86_400
     # The speed of that. A key counts as at least 1 KiB. Greater: damage is found sooner, with more load.
     scrub_bytes_per_s: int = 4 << 20
+    # The mount point of the volume that holds `data`. The node does not start unless it is mounted. Empty: no check.
+    mount: str = ""
+
+    def __post_init__(self) -> None:
+        if self.mount and not self.mount.startswith("/"):
+            raise ValueError(f"mount must be an absolute path, got {self.mount!r}")
 
 
 class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

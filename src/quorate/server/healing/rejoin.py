@@ -102,6 +102,12 @@ class Rejoin:
         if not floors and not self._is_behind:
             self._repairs.begin(f"find the floors of node {sender}", partial(self._send_floors, sender, admission))
         elif len(floors) == len(self._groups) and not self._founding.floors:
+            log.warning(
+                "node %d is rebuilt in %s, and its earlier directory is now outdated. If its volume is not mounted, "
+                "mount it on one node at a time, wait until `quorate status` shows no repair, and set storage.mount",
+                self._node,
+                self._context.config.data,
+            )
             self._founding.note_progress(floors)
 
     async def _send_floors(self, to: NodeId, admission: int) -> None:

@@ -14,3 +14,5 @@ Invariants  Only two *committed* entries that exclude each other are a split. No
 """
 
 from quorate.server.splits.watch import SplitWatch
+
+__all__ = ["SplitWatch"]
