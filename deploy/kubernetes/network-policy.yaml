@@ -18,4 +18,7 @@ spec:
     - ports: [{port: 7100}, {port: 6380}, {port: 7180}]
       to: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
     - ports: [{port: 443}]  # backups to S3
+    # Only for S3 without keys: the role of the instance, and EKS Pod Identity.
+    # - ports: [{port: 80}]
+    #   to: [{ipBlock: {cidr: 169.254.169.254/32}}, {ipBlock: {cidr: 169.254.170.23/32}}]
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

@@ -68,6 +68,13 @@ def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
         assert f"QUORATE_AT={','.join(config.redis.values())}\n" in files["kustomization.yaml"]
 
 
+def test_a_pod_that_waits_for_a_restore_has_no_arguments_and_no_probes(files):
+    *_, nodes = yaml.safe_load_all(files["nodes.yaml"])
+    (container,) = nodes["spec"]["template"]["spec"]["containers"]
+    removed = {Path(step["path"]).name for step in yaml.safe_load(files["waiting.json"]) if step["op"] == "remove"}
+    assert removed == {key for key in container if key == "args" or key.endswith("Probe")}
+
+
 def test_a_pod_reaches_all_ports_of_the_nodes_and_its_bucket(files):
     policy = yaml.safe_load(files["network-policy.yaml"])["spec"]
     own = {"podSelector": policy["podSelector"]}
