@@ -179,6 +179,20 @@ groups:
         annotations:
           summary: A certificate expires within two weeks.
           runbook: docs/runbook.md#quoratecertificateexpiring
+      - alert: QuorateRevocationListExpiring
+        expr: quorate_revocation_list_expiry_time_seconds - time() < 2 * 24 * 3600
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A revocation list expires within two days, or has expired.
+          runbook: docs/runbook.md#quoraterevocationlistexpiring
+      - alert: QuorateQuotaNearlyUsed
+        expr: quorate_quota_used_percent >= 90
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A database, bucket, user or node has 90 % of its quota.
+          runbook: docs/runbook.md#quoratequotanearlyused
       - alert: QuorateReloadFailed
         expr: quorate_config_reload_failed == 1 or quorate_tls_reload_failed == 1
         for: 10m

@@ -142,5 +142,6 @@ def test_every_alert_has_its_section_and_one_severity():
     for name, rule in alerts.items():
         assert rule["annotations"]["runbook"] == f"docs/runbook.md#{name.lower()}"
         assert f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/runbook.md").read_text()
-    for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', (ROOT / "src/quorate/server/monitor.py").read_text()):
+    source = "".join((ROOT / f"src/quorate/server/{name}.py").read_text() for name in ("monitor", "deadlines"))
+    for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', source):
         assert alerts[name]["labels"]["severity"] == severity

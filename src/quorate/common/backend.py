@@ -127,6 +127,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backup_problems: list[str] = []
     # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
     protect_calls: str = "off"
+    # Certificates and revocation lists that expire soon, and quotas that are nearly used.
+    deadlines: list[str] = []
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel.errors import ConfigError
-from quorate.runtime.pem import revocation_lists
 from quorate.runtime.tls import client_context, self_signed_context, server_context
+from quorate.runtime.x509 import Certificate, RevocationList, certificates_in, lists_in, parse_certificate
 
 log = logging.getLogger("quorate.tls")
 
@@ -74,10 +74,10 @@ class Certificates:
         self._contexts: dict[str, ssl.SSLContext] = {}
         # What the contexts were made from.
         self._source: object = None
-        # Connections with the serial number of their peer, and how many were open when they were last examined.
-        self._connections: list[tuple[asyncio.Transport, bytes]] = []
+        # Connections with the certificates of their peer, and how many were open when they were last examined.
+        self._connections: list[tuple[asyncio.Transport, list[Certificate]]] = []
         self._open_count = 0
-        self._revoked = b""
+        self._lists: list[RevocationList] = []
 
     def context(self, port: str) -> ssl.SSLContext:
         """Return the context of a port, or with "dial" the one for connecting to peers. It follows every `load`."""
@@ -87,23 +87,21 @@ class Certificates:
         return switch
 
     def _add(self, transport: asyncio.Transport) -> None:
-        if not transport.is_closing() and (certificate := transport.get_extra_info("peercert")):
-            number = int(certificate["serialNumber"], 16)
-            serial = number.to_bytes(number.bit_length() // 8 + 1, signed=True)
-            self._connections.append((transport, bytes([2, len(serial)]) + serial))
+        if not transport.is_closing() and transport.get_extra_info("peercert"):
+            self._connections.append((transport, _chain_of(transport.get_extra_info("ssl_object"))))
             # The handshake may have begun before the list was read.
             if len(self._connections) > 2 * self._open_count + 64 or self._is_revoked(self._connections[-1][1]):
                 self.close_revoked()
 
-    def _is_revoked(self, serial: bytes) -> bool:
-        return serial + b"\x17\x0d" in self._revoked  # an entry is a DER integer and a UTCTime (RFC 5280, 5.1)
+    def _is_revoked(self, chain: list[Certificate]) -> bool:
+        return any(one.has(certificate) for one in self._lists for certificate in chain)
 
     def close_revoked(self) -> None:
         """End the open connections of revoked certificates. Call it on the event loop."""
         self._connections = [one for one in self._connections if not one[0].is_closing()]
         self._open_count = len(self._connections)
-        for transport, serial in self._connections:
-            if self._is_revoked(serial):
+        for transport, chain in self._connections:
+            if self._is_revoked(chain):
                 transport.abort()
 
     def load(self, files: tuple[str, str, str], optional_ports: Collection[str]) -> bool:
@@ -142,12 +140,21 @@ class Certificates:
                 raise
             log.warning("%s", cause)  # at the start there is nothing better to use
             expiry, self.problem = 0, str(cause)
-        self._contexts, self._revoked = contexts, b"".join(revocation_lists(Path(files[2])))
+        self._contexts, self._lists = contexts, lists_in(Path(files[2]))
         ends = [_expiry_of(authority) for authority in contexts["dial"].get_ca_certs()]
         self.numbers["certificate_expiry_time_seconds"] = min([expiry, *ends])
+        self._note_expiry_of_lists()
+
+    def _note_expiry_of_lists(self) -> None:
+        """After that time, all certificates of an authority are refused. Only its newest list counts."""
+        newest = dict(sorted((one.issuer, one.expiry_s) for one in self._lists if one.expiry_s is not None))
+        if newest:
+            self.numbers["revocation_list_expiry_time_seconds"] = min(newest.values())
+        else:
+            self.numbers.pop("revocation_list_expiry_time_seconds", None)
 
     def _verify(self, files: tuple[str, str, str]) -> int:
-        """Connect to this node in memory, as a peer would; return when its certificate expires."""
+        """Connect to this node in memory, as a peer would; return when the first certificate of its chain expires."""
         name, host = self._identity or (None, None)
         dialing = client_context(*files) if name else client_context("", "", files[2])
         dialing.check_hostname = host is not None
@@ -164,7 +171,15 @@ class Certificates:
         certificate: Any = client.getpeercert()
         if name and not any(("commonName", name) in part for part in certificate["subject"]):
             raise ConfigError(f"tls: the common name of {files[0]} must be {name}")
-        return _expiry_of(certificate)
+        return min(one.expiry_s for one in _chain_of(client))
+
+
+def _chain_of(connection: Any) -> list[Certificate]:
+    """Return the verified certificates of a peer. A resumed session has only its own."""
+    # `SSLObject` has this method itself only from Python 3.13 on.
+    if chain := connection._sslobj.get_verified_chain():
+        return certificates_in("".join(one.public_bytes() for one in chain).encode())
+    return [parse_certificate(connection.getpeercert(binary_form=True))]
 
 
 def _expiry_of(certificate: Any) -> int:

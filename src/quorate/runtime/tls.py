@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.runtime.pem import plain_pem
+from quorate.runtime.x509 import certificates_in, lists_in
 
 _MEMORY: Final = "/dev/shm"
 """A directory whose files are not written to a disk, on Linux."""
@@ -38,6 +39,24 @@ def _private_file(data: bytes) -> Iterator[str]:
         yield file.name
 
 
+def _revocation_checks(certificate: str, authority: str) -> ssl.VerifyFlags:
+    """Choose whether to check the intermediate authorities too.
+
+    OpenSSL then needs a current list of every authority in a chain. A file may have only the list of the last one,
+    which must not lock everybody out. So chains are checked once an authority above another has revoked something.
+    """
+    known = certificates_in(plain_pem(Path(authority)))
+    if certificate:
+        known += certificates_in(plain_pem(Path(certificate)))[1:]
+    lists = lists_in(Path(authority))
+    superiors = {one.issuer for one in known}
+    is_known_revoked = any(one.has(intermediate) for one in lists for intermediate in known)
+    may_be_revoked = any(one.serials and one.issuer in superiors for one in lists)
+    if is_known_revoked or (may_be_revoked and superiors <= {one.issuer for one in lists}):
+        return ssl.VERIFY_CRL_CHECK_CHAIN
+    return ssl.VERIFY_CRL_CHECK_LEAF
+
+
 def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
@@ -47,7 +66,7 @@ def _load(context: ssl.SSLContext, certificate: str, key: str, authority: str) -
         with loadable_pem(authority) as trusted:
             context.load_verify_locations(trusted)
         if context.cert_store_stats()["crl"]:
-            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+            context.verify_flags |= _revocation_checks(certificate, authority)
     except (OSError, ssl.SSLError) as cause:
         raise ConfigError(
             f"tls: cannot use {', '.join(filter(None, (certificate, key, authority)))}: {cause}"

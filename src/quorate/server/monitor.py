@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from heapq import nlargest
 from itertools import islice
-from math import inf
 from typing import Final
 
 import msgspec
@@ -13,6 +12,7 @@ from quorate.doors.http import GroupRow, Overview, RangeRow, render_metrics
 from quorate.kernel import MILLISECOND
 from quorate.server.backup_writer import FORKED
 from quorate.server.config import Config
+from quorate.server.deadlines import deadline_alerts
 from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
 from quorate.server.history import History, request_totals
@@ -147,11 +147,7 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
     for node in info.behind:
         yield "QuorateReplicaBehind", "ticket", f"Node {node} is not in sync, so it cannot take over."
     numbers = info.counters | overview.numbers
-    day_count = (numbers.get("certificate_expiry_time_seconds", inf) - overview.time_ms / 1_000) / 86_400
-    if day_count < 2:
-        yield "QuorateCertificateCritical", "page", "A certificate expires within two days, or has expired."
-    elif day_count < 14:
-        yield "QuorateCertificateExpiring", "ticket", f"A certificate expires in {day_count:.0f} days."
+    yield from deadline_alerts(numbers, overview.time_ms / 1_000)
     if numbers.get("config_reload_failed") or numbers.get("tls_reload_failed"):
         yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."
     if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:

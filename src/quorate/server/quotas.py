@@ -22,7 +22,7 @@ from quorate.server.leaderless.part import LeaderlessReplica
 from quorate.server.node import Node
 from quorate.server.ranges.part import RangesPart
 from quorate.server.tenant_meters import CellsMeter, RangesMeter
-from quorate.store import Change, NodeInfo, ReplyError, access
+from quorate.store import Change, ReplyError, access
 
 _OF_DATABASE: Final = re.compile(rb"quorate:sql:\{([^}]+)\}:(?:head|page:00([0-9a-f]{8})[0-9a-f]+)")
 _OF_BUCKET: Final = re.compile(rb"quorate:objects:\{([^}]+)\}:")
@@ -89,7 +89,6 @@ class QuotaGuard:
         self._sweeping: deque[_Allowance] = deque()
         users.on_change[self._configure] = node.on_missed[self._mark_all] = None
         node.on_look.append(self._look)
-        node.on_info.append(self._describe)
         self._configure()
 
     def _configure(self) -> None:
@@ -195,9 +194,9 @@ class QuotaGuard:
                     return _exceeded(f"database {name}", limit_bytes)
         return None
 
-    def _describe(self, info: NodeInfo) -> None:
-        if shares := [100 * one.used_bytes // one.limit_bytes for one in self._allowances.values()]:
-            info.counters["quota_used_percent"] = max(shares)
+    def shares(self) -> dict[str, int]:
+        """Return the used percentage of the quota of each bucket and user."""
+        return {title: 100 * one.used_bytes // one.limit_bytes for title, one in self._allowances.items()}
 
 
 def _exceeded(title: str, limit_bytes: int) -> ReplyError:

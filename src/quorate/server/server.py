@@ -17,11 +17,13 @@ from quorate.kernel.deprecation import old_code
 from quorate.server.config import Config, Limits, parse_address
 from quorate.server.config.loader import users_in
 from quorate.server.console.application import Application
+from quorate.server.deadlines import deadline_alerts
 from quorate.server.drills import Drills
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
 from quorate.server.queue_census import QueueCensus
+from quorate.server.quota_shares import QuotaShares
 from quorate.server.quotas import QuotaGuard
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
@@ -65,6 +67,7 @@ class Server:
         self._http: HttpServer | None = None
         self._dns: DNSServer | None = None
         self._etcd: EtcdServer | None = None
+        self._quotas: QuotaShares | None = None
         self._are_ports_closed = False
         self._following: asyncio.Task[None] | None = None
 
@@ -87,8 +90,9 @@ class Server:
         self.node.on_missed[self._changes_missed] = None
         if not config.audit:
             self.users.table = UserTable(self.node, self.users)
-            QuotaGuard(self.node, self.users)
+            self._quotas = QuotaShares(self.node, QuotaGuard(self.node, self.users).shares)
             self.node.on_info.append(self._describe_calls)
+        self.node.on_info.append(self._describe_deadlines)
         if config.access.trail_key:
             self.users.trail = Trail(env, config.access.trail_key.encode())
         self.users.record("start", "", "")
@@ -133,6 +137,10 @@ class Server:
             info.protect_calls = "unset" if config.tls.redis or self.users.is_secured else "off"
         else:
             info.protect_calls = "off" if config.access.protect_calls is False else "on"
+
+    def _describe_deadlines(self, info: NodeInfo) -> None:
+        alerts = deadline_alerts(info.counters | self.tls_numbers, self.node.env.clock.wall_ns() / 1e9)
+        info.deadlines = [text for _name, _severity, text in alerts]
 
     def _on_long_argument(self) -> bool:
         """Return whether the cluster accepts a long argument; tell the peers that this node may be busy with it."""
@@ -192,6 +200,8 @@ class Server:
         if self._are_ports_closed:
             return
         self._are_ports_closed = True
+        if self._quotas is not None:
+            self._quotas.stop()
         if self._following is not None:
             self._following.cancel()
         if self._etcd is not None:
