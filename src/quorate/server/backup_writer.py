@@ -18,7 +18,8 @@ from quorate.store import OK, Reply
 FORKED: Final = "the repository has forked: "
 _MARKS: Final = b"backup:marks"
 _FORKS: Final = b"backup:forks"
-_OF_HISTORY: Final = (b"backup:history", b"backup:problems", b"backup:archived", _MARKS, _FORKS, *BACKUP_TIMES)
+_PROBLEMS: Final = (b"backup:problems", b"backup:side-problems")
+_OF_HISTORY: Final = (b"backup:history", b"backup:archived", _MARKS, _FORKS, *_PROBLEMS, *BACKUP_TIMES)
 
 
 class Place(msgspec.Struct, frozen=True):
