@@ -5,6 +5,7 @@ import contextlib
 import functools
 import inspect
 import json
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeVar
@@ -95,6 +96,22 @@ class Access(NamedTuple):
 
 def for_clients(command: Command) -> Command:
     """Add the options of `Access` to a command that any client may run; it gets them as its argument `access`."""
+
+    @functools.wraps(command)
+    def run(access: Access, **values: Any) -> None:
+        # A URL may name another cluster, which must not get the administrator's password.
+        has_url = any(isinstance(one, str) and one.startswith("quorate") and "://" in one for one in values.values())
+        # A group only hands its options to its subcommand, which chooses a login itself.
+        is_group = "context" in values and values["context"].invoked_subcommand is not None
+        if not (has_url or is_group):
+            access = _or_administrator(access)
+        command(access=access, **values)
+
+    return for_servers(run)
+
+
+def for_servers(command: Command) -> Command:
+    """Do the same for a command that serves others, and so never takes the administrator's login by itself."""
     return _with_options(command, {**_COMMON, "user": (_USER, "default"), "password": (_PASSWORD, "")})
 
 
@@ -134,6 +151,20 @@ def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Comm
     ]
     run.__signature__ = signature.replace(parameters=[*own, *added])  # type: ignore[attr-defined]  # typer reads it
     return run
+
+
+def _or_administrator(access: Access) -> Access:
+    """Return the administrator's login if both come from the file `env`, and the cluster refuses the user `default`.
+
+    That file cannot name the administrator in QUORATE_USER, because applications read the variable too.
+    """
+    admin_password = os.environ.get("QUORATE_ADMIN_PASSWORD")
+    is_implied = access.login["user"] == "default" and access.login["password"] == os.environ.get("QUORATE_PASSWORD")
+    if not (admin_password and is_implied and _is_refused(access)):
+        return access
+    user = os.environ.get("QUORATE_ADMIN_USER", "admin")
+    echo(f"note: the user default cannot log in, so this runs as {user}; --user chooses another one", err=True)
+    return _with_admin_password(access._replace(login=access.login | {"user": user}), admin_password)
 
 
 def _with_admin_password(access: Access, text: str) -> Access:

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 from rich.table import Table
 
-from quorate.cli.access import Access, for_clients
+from quorate.cli.access import Access, for_clients, for_servers
 from quorate.cli.console import Console
 from quorate.cli.envoy import FILES, LOGIN_VARIABLE, Bootstrap
 from quorate.cli.envoy_entrance import Entrance
@@ -65,7 +65,7 @@ def services(access: Access, name: Annotated[str | None, typer.Argument(help="On
     Console().print(table if table.row_count else "no instance is registered")
 
 
-@for_clients
+@for_servers
 def register(
     access: Access,
     name: _Name,
@@ -87,7 +87,7 @@ def register(
     raise typer.Exit(asyncio.run(work))
 
 
-@for_clients
+@for_servers
 def gateway(
     access: Access,
     context: typer.Context,
@@ -149,7 +149,7 @@ def gateway(
     raise typer.Exit(asyncio.run(run()))
 
 
-@for_clients
+@for_servers
 def sidecar(
     access: Access,
     name: _Name,

@@ -42,7 +42,10 @@ async def show_or_end(access: Access, name: str, keyspace: str | None, ended: st
 
 async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterator[sql_activity.ListedDatabase]:
     if name:
-        yield await sql_activity.database_named(db, keyspace or "", name)
+        try:
+            yield await sql_activity.database_named(db, keyspace or "", name)
+        except Denied:  # an operator may see transactions without any right to data
+            yield sql_activity.ListedDatabase(keyspace or "", name, None)
         return
     for one in await sql_activity.keyspaces_with_sql(db) if keyspace is None else [keyspace]:
         try:
@@ -57,6 +60,8 @@ async def _chosen(db: Database, keyspace: str | None, name: str) -> AsyncIterato
 def _print(database: sql_activity.ListedDatabase, activity: messages.Activity) -> None:
     place = f" in {database.keyspace}" if database.keyspace else ""
     size = decimal(database.size_bytes) if database.size_bytes else "does not exist yet"
+    if database.size_bytes is None:
+        size = "size not shown to this user"
     echo(f"{database.name}{place}: {size}, {activity.open_count} open, {activity.waiting_count} waiting")
     for one in activity.transactions:
         echo(f"  {one.id}  open for {one.age_ms / 1000:.1f} s  {one.client}")

@@ -6,7 +6,7 @@ cluster with `except QuorateError` around a statement also gets the errors of th
 
 import sqlite3
 
-from quorate.kernel.errors import QuorateError
+from quorate.kernel.errors import Denied, DiskFull, QuorateError
 
 
 class Warning(QuorateError, sqlite3.Warning):  # noqa: A001  (PEP 249 requires the name)
@@ -82,6 +82,14 @@ class CommitUnknown(OperationalError):
 
     exit_status = 2
     sqlstate = "08007"
+
+
+def add_sqlstate(cause: BaseException, error: Exception) -> None:
+    """Give an error PostgreSQL's code for a missing right, or for a full disk or quota."""
+    if isinstance(cause, Denied):
+        vars(error)["sqlstate"] = "42501"
+    elif isinstance(cause, DiskFull):
+        vars(error)["sqlstate"] = "53100"
 
 
 def unsupported(what: str) -> NotSupportedError:

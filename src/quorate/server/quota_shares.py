@@ -64,7 +64,7 @@ class QuotaShares:
                 async for one in sql_activity.databases_in(db, keyspace):
                     if limit_bytes := limits.get(one.name, limits.get("*")):
                         title = f"database {one.name}"
-                        shares[title] = max(shares.get(title, 0), 100 * one.size_bytes // limit_bytes)
+                        shares[title] = max(shares.get(title, 0), 100 * (one.size_bytes or 0) // limit_bytes)
                     await asyncio.sleep(_PAUSE_S)
             self._of_databases = shares
             self._log_new()

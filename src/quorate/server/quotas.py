@@ -16,6 +16,7 @@ from typing import Final
 
 from quorate.doors.access import Users
 from quorate.kernel.errors import Refused
+from quorate.server import database_usage
 from quorate.server.config import DATABASE_COUNT
 from quorate.server.keyspace_usage import KeyspaceUsage
 from quorate.server.leaderless.part import LeaderlessReplica
@@ -31,9 +32,11 @@ _CLEANUP_BYTES_MIN: Final = 16 << 20
 
 
 class _Allowance:
-    """The quota of a user, or of a bucket with its prefix."""
+    """The quota of a user, of the pages of its databases (see `database_usage.py`), or of a bucket with its prefix."""
 
-    def __init__(self, title: str, owner: access.User | bytes, areas: Sequence[access.Area]) -> None:
+    def __init__(
+        self, title: str, owner: access.User | bytes, areas: Sequence[access.Area], *, is_of_pages: bool
+    ) -> None:
         self.title, self._owner, self.limit_bytes = title, owner, 0
         self.rules: object = owner if isinstance(owner, bytes) else list(owner.keys)
         if isinstance(owner, bytes):
@@ -43,9 +46,15 @@ class _Allowance:
                 [one.glob.prefix for one in owner.keys.values() if "W" in one.modes],
                 DATABASE_COUNT,
             )
+        if is_of_pages:
+            self.prefixes = database_usage.page_prefixes(self.prefixes, areas)
+        self._is_of_pages = is_of_pages
+        self._area_prefixes: dict[str | None, bytes] = {area.name: area.prefix for area in areas}
+        self.growth = database_usage.DatabaseGrowth()
         self.gauge = access.Gauge(
             ((db, prefix) for db in range(db_count) for prefix in self.prefixes),
             lambda db, key: self.includes(access.keyspace_of(areas, db, key), key),
+            database_usage.stated_bytes,
         )
         # The bytes in ranges and leaderless keyspaces.
         self.elsewhere_bytes = 0
@@ -57,6 +66,8 @@ class _Allowance:
 
     def includes(self, keyspace: str | None, key: bytes) -> bool:
         """Return whether a key with one of the prefixes counts."""
+        if database_usage.is_page(key.removeprefix(self._area_prefixes.get(keyspace, b""))) != self._is_of_pages:
+            return False
         return isinstance(self._owner, bytes) or self._owner.may("W", key, None, keyspace)
 
     @property
@@ -82,7 +93,7 @@ class QuotaGuard:
     def __init__(self, node: Node, users: Users) -> None:
         self._node, self._users = node, users
         self._databases: dict[str, int] = {}
-        # By "bucket NAME" or "user NAME"; and by the length of a prefix and the prefix.
+        # By "bucket NAME", "user NAME" or `_pages_of`; and by the length of a prefix and the prefix.
         self._allowances: dict[str, _Allowance] = {}
         self._by_prefix: dict[int, dict[bytes, list[_Allowance]]] = {}
         self._usage = KeyspaceUsage(node.context)
@@ -95,8 +106,8 @@ class QuotaGuard:
         node, quotas, old = self._node, self._node.config.quotas, self._allowances
         self._databases, self._allowances, self._by_prefix = quotas.in_bytes("databases"), {}, {}
 
-        def add(title: str, limit_bytes: int, owner: access.User | bytes) -> None:
-            new = _Allowance(title, owner, self._users.areas)
+        def add(title: str, limit_bytes: int, owner: access.User | bytes, *, is_of_pages: bool = False) -> None:
+            new = _Allowance(title, owner, self._users.areas, is_of_pages=is_of_pages)
             one = self._allowances[title] = old[title] if title in old and old[title].rules == new.rules else new
             if one.limit_bytes != limit_bytes:
                 one.limit_bytes, one.lowest_bytes = limit_bytes, inf
@@ -109,6 +120,7 @@ class QuotaGuard:
         for name, limit in quotas.in_bytes("users").items():
             if limit and (user := self._users.all.get(name)):
                 add(f"user {name}", limit, user)
+                add(_pages_of(name), limit + database_usage.REPLACED_BYTES_MAX, user, is_of_pages=True)
         if self._allowances != old:
             self._usage.use(list(self._meters()))
         self._sweeping = deque(one for one in self._allowances.values() if one.gauge.is_sweeping)
@@ -166,7 +178,8 @@ class QuotaGuard:
     def refusal(self, user: str, db: int, args: list[bytes]) -> ReplyError | None:
         """Return why a request of a user exceeds a quota. Otherwise count it as admitted."""
         own, sizes, is_cleanup = f"user {user}", Counter[str](), True
-        for one in access.additions(self._users.areas, db, args):
+        additions = list(access.additions(self._users.areas, db, args))
+        for one in additions:
             if self._databases and not one.is_cleanup and (refusal := self._of_database(one)):
                 return refusal
             bucket = _OF_BUCKET.match(one.key)
@@ -174,11 +187,15 @@ class QuotaGuard:
                 if title in self._allowances:
                     sizes[title] += one.size_bytes
                     is_cleanup &= one.is_cleanup
+        if own in sizes:
+            sizes[own], sizes[_pages_of(user)] = self._allowances[own].growth.split(additions)
         for title, size_bytes in sizes.items():
             if not self._allowances[title].has_room(size_bytes, is_cleanup=is_cleanup):
                 return _exceeded(title, self._allowances[title].limit_bytes)
         for title, size_bytes in sizes.items():
             self._allowances[title].admitted[-1] += size_bytes
+        if own in sizes:
+            self._allowances[own].growth.admit(additions)
         return None
 
     def _of_database(self, one: access.Addition) -> ReplyError | None:
@@ -197,6 +214,10 @@ class QuotaGuard:
     def shares(self) -> dict[str, int]:
         """Return the used percentage of the quota of each bucket and user."""
         return {title: 100 * one.used_bytes // one.limit_bytes for title, one in self._allowances.items()}
+
+
+def _pages_of(user: str) -> str:
+    return f"sum of the current and recently replaced SQL pages of the user {user}"
 
 
 def _exceeded(title: str, limit_bytes: int) -> ReplyError:

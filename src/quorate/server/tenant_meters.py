@@ -10,6 +10,7 @@ from typing import Final
 
 from quorate.kernel import NodeId
 from quorate.protocols.transactions import RESERVED, RangeMachine, Span
+from quorate.server.database_usage import stated_bytes
 from quorate.server.leaderless.part import LeaderlessReplica
 from quorate.server.ranges.part import RangesPart
 from quorate.store import access, prefix_end, range_calls
@@ -65,7 +66,7 @@ def _row_bytes(key: bytes, stored: bytes | None) -> int:
         return 0
     if range_calls.rows.is_paged(stored):  # its pages are in other ranges
         return access.counted_bytes(key, range_calls.rows.decode(stored))
-    return access.KEY_BYTES + len(key) + len(stored)
+    return access.KEY_BYTES + len(key) + len(stored) + stated_bytes(key, stored[1:])
 
 
 class RangesMeter:

@@ -18,7 +18,8 @@ class ListedDatabase(NamedTuple):
 
     keyspace: str
     name: str
-    size_bytes: int = 0
+    # None if the user may not read it.
+    size_bytes: int | None = 0
 
     @property
     def turn(self) -> bytes:

@@ -13,6 +13,7 @@ from quorate.common.sql_errors import (
     OperationalError,
     ProgrammingError,
     SerializationFailure,
+    add_sqlstate,
 )
 from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, QuorateError, UsageError
 from quorate.sql.databases.turn import Busy
@@ -104,5 +105,6 @@ def to_sqlite(cause: BaseException, *, is_commit: bool = False) -> BaseException
         elif isinstance(cause, DiskFull):
             code = apsw.SQLITE_FULL
     error = with_code(kind(text), code)
+    add_sqlstate(cause, error)
     error.__cause__ = cause
     return error

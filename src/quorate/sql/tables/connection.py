@@ -177,7 +177,9 @@ class Connection:
         except KeyError as cause:
             raise errors.ProgrammingError(f"no value was given for the named parameter {cause}") from cause
         except tuple(_ERRORS) as cause:
-            raise next(ours for kind, ours in _ERRORS.items() if isinstance(cause, kind))(str(cause)) from cause
+            error = next(ours for kind, ours in _ERRORS.items() if isinstance(cause, kind))(str(cause))
+            errors.add_sqlstate(cause, error)
+            raise error from cause
 
     def _begin(self) -> Work:
         if self._joined is not None:

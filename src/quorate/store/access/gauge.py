@@ -21,14 +21,21 @@ _SPAN_COST_MAX: Final = 128
 _BYTES_PER_COST: Final = 8 << 10
 
 _Place = tuple[int, bytes]
+_Surcharge = Callable[[bytes, object], int]
 
 
 class Gauge:
-    """The size of the keys that are below one of the prefixes, each with its database, and pass a test."""
+    """The size of the keys that are below one of the prefixes, each with its database, and pass a test.
 
-    def __init__(self, prefixes: Iterable[_Place], includes: Callable[[int, bytes], bool]) -> None:
+    `surcharge` returns further bytes that a key stands for, from its value.
+    """
+
+    def __init__(
+        self, prefixes: Iterable[_Place], includes: Callable[[int, bytes], bool], surcharge: _Surcharge = lambda *_: 0
+    ) -> None:
         self.used_bytes = 0
         self._includes = includes
+        self._surcharge = surcharge
         # The start of each span → its end and its bytes. Spans do not overlap.
         self._spans: SortedDict[_Place, tuple[bytes | None, int]] = SortedDict()
         for db, prefix in sorted(prefixes):
@@ -65,14 +72,17 @@ class Gauge:
         db, first = start = self._due.popitem()[0]
         self._marked.pop(start, None)
         (end, old_bytes), size_bytes, cost = self._spans[start], 0, 0
-        for key, key_bytes in heapq.merge(*(_sizes(store.spaces[db], first, end) for store in stores)):
+        for key, key_bytes, more_bytes in heapq.merge(
+            *(_sizes(store.spaces[db], first, end, self._surcharge) for store in stores)
+        ):
             if cost >= _SPAN_COST_MAX:
                 rest_bytes = max(0, old_bytes - size_bytes)  # the best guess until it is counted
                 self._spans[db, key], self._due[db, key] = (end, rest_bytes), None
                 end, old_bytes = key, old_bytes - rest_bytes
                 break
             cost += 1 + key_bytes // _BYTES_PER_COST
-            size_bytes += key_bytes * self._includes(db, key)
+            if self._includes(db, key):
+                size_bytes += key_bytes + more_bytes
         self._spans[start] = end, size_bytes
         self.used_bytes += size_bytes - old_bytes
         before = next(self._spans.irange((db, b""), start, (True, False), reverse=True), None)
@@ -86,9 +96,9 @@ class Gauge:
         assert all(start in self._spans for start in self._due | self._marked), "only spans are marked"
 
 
-def _sizes(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
-    """Yield keys with their sizes, and leave the cache as it is."""
+def _sizes(space: Space, start: bytes, end: bytes | None, surcharge: _Surcharge) -> Iterator[tuple[bytes, int, int]]:
+    """Yield keys with their sizes and surcharges, and leave the cache as it is."""
     for key, expires_ms in walk(space, start, end):
         if expires_ms != DELETED:
             entry = space.table.get(key) or decode_entry(space.store.base.get(space.prefix + key) or b"")
-            yield key, counted_bytes(key, entry)
+            yield key, counted_bytes(key, entry), surcharge(key, entry.value)
