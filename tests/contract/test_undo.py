@@ -202,6 +202,14 @@ def test_a_changed_schema_loses_no_value_silently(shop):
     assert "nothing to undo" in shop.undo("--table orders --skip-column customer --where id<3")
 
 
+def test_only_checks_that_were_added_since_can_refuse_a_row(shop):
+    shop.begin(f"{ORDERS}; ALTER TABLE orders ADD CHECK (id > 1) NOT VALID")
+    shop("DELETE FROM orders")
+    assert "rows undone: 3;" in shop.undo("--table orders")
+    shop("DELETE FROM orders WHERE id = 3; ALTER TABLE orders ADD CHECK (id < 3)")
+    shop.refuses("cannot come back: CHECK", "--table orders")
+
+
 def test_only_triggers_that_maintain_an_index_run(shop):
     shop.begin(
         """CREATE TABLE t (id INTEGER PRIMARY KEY, body, size AS (length(body)), stamp);

@@ -117,7 +117,9 @@ class _TableWriter:
             name for name, at in table.places.items() if not (name in plan.columns or facts.columns[at].is_generated)
         ]
         hidden_rowid = () if facts.alias or facts.primary_key else facts.identity
-        with table.without_application_triggers():
+        # The rows have existed under these checks. One that is NOT VALID, or reads the clock, might refuse them now.
+        are_ignored = not kept and _rules(plan.past) == _rules(table)
+        with _checks(self._engine, are_ignored=are_ignored), table.without_application_triggers():
             self._delete(RowAction.REMOVE)
             self._delete(RowAction.CHANGE)
             statement = self._insertion([*plan.columns, *kept, *hidden_rowid])
@@ -190,6 +192,19 @@ class _TableWriter:
                     f"a row of {key.child} refers to {list(orphans.pop())} in {key.parent}, which would go; "
                     f"nothing was changed. Add --table {key.child}, or leave that row out with --where"
                 )
+
+
+def _rules(table: TableVersion) -> object:
+    return table.definition.columns, table.definition.constraints
+
+
+@contextmanager
+def _checks(engine: apsw.Connection, *, are_ignored: bool) -> Iterator[None]:
+    engine.pragma("ignore_check_constraints", are_ignored)
+    try:
+        yield
+    finally:
+        engine.pragma("ignore_check_constraints", "off")
 
 
 def _title(table: TableVersion, row: StoredRow) -> str:
