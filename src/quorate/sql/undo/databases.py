@@ -18,7 +18,7 @@ from quorate.sql.databases.keys import Write
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.store import store_of
 from quorate.sql.files import Progress, copy_database, snapshot
-from quorate.sql.undo.positions import Positions, advance_to, read_positions, skip_ahead
+from quorate.sql.undo.positions import Positions, advance_to, noted_ids, read_positions, reserve_ids, skip_ahead
 from quorate.sqlcore import Head, decode, encode
 from quorate.sqlvalues import library
 
@@ -97,9 +97,11 @@ def replace_database(source: Database, target: Database, progress: Progress | No
         with keeping_turn(target):
             with snapshot(target), target._using() as engine:
                 used = read_positions(engine)
+                noted = noted_ids(engine)
             count = later_commit_count(source, target)
             with staged._using() as engine:
                 notes = [*_unmatched(read_positions(engine), used), *advance_to(engine, used)]
+                reserve_ids(engine, used, noted)
             copy_database(staged, target, progress)
     return Replacement(count, notes)
 
@@ -107,7 +109,7 @@ def replace_database(source: Database, target: Database, progress: Progress | No
 def _unmatched(earlier: Positions, used: Positions) -> Iterator[str]:
     for key, (table, _, last) in used.ids.items():
         if key not in earlier.ids and last:
-            yield f"the table {table.name} is gone; if you create it again, start its ids above {last}"
+            yield f"the table {table.name} is gone; if you create it again, check that its ids start above {last}"
     for name, row in used.sequences.items():
         if name not in earlier.sequences and row.is_called:
             yield f"the sequence {name} is gone; if you create it again, start it after {row.last}"

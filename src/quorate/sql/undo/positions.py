@@ -66,6 +66,29 @@ def advance_to(engine: apsw.Connection, used: Positions) -> list[str]:
     return notes
 
 
+def noted_ids(engine: apsw.Connection) -> dict[str, int]:
+    """Return the content of `sqlite_sequence`, with the rows that `reserve_ids` has left."""
+    if not engine.table_exists("main", "sqlite_sequence"):
+        return {}
+    query = "SELECT name, max(CAST(seq AS INT)) FROM sqlite_sequence WHERE seq > 0 GROUP BY name"
+    return {row[0]: row[1] for row in engine.execute(query)}
+
+
+def reserve_ids(engine: apsw.Connection, used: Positions, noted: dict[str, int]) -> None:
+    """Keep the positions of tables that this version lacks. SQLite uses them if a migration creates the tables again.
+
+    A table that only has its earlier name is left out, because renaming it again would give it two positions.
+    """
+    own_pages = {one.root_page for key, one in read_positions(engine).ids.items() if key not in used.ids}
+    renamed = {one.table.name for one in used.ids.values() if one.root_page in own_pages}
+    own = noted_ids(engine)
+    reserved = {name: last for name, last in noted.items() if name not in renamed and last > own.get(name, 0)}
+    if reserved:
+        _create_sqlite_sequence(engine)
+    for name, last in reserved.items():
+        sequences.set_last_id(_runner(engine), name, last)
+
+
 def skip_ahead(engine: apsw.Connection, count: int) -> list[str]:
     """Leave out this many values of all ids and sequences. Return notes for the operator."""
     own = read_positions(engine)
@@ -110,6 +133,11 @@ def _set_last_id(engine: apsw.Connection, table: TableFacts, last: int) -> Itera
     sequences.set_last_id(_runner(engine), table.name, last)
 
 
+def _create_sqlite_sequence(engine: apsw.Connection) -> None:
+    """Create it unless it exists, and make all other connections read the schema again."""
+    engine.execute("CREATE TABLE quorate_undo (id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE quorate_undo")
+
+
 def _add_autoincrement(engine: apsw.Connection, name: str) -> None:
     """Edit the stored definition. The keyword has no effect on how rows are stored."""
     tokens = Tokens(Schema(engine).entries[folded(name)].sql)
@@ -122,8 +150,7 @@ def _add_autoincrement(engine: apsw.Connection, name: str) -> None:
         if tokens.has(place, "on conflict"):
             place += 3
     tokens.texts[place - 1] += " AUTOINCREMENT"
-    # This creates `sqlite_sequence`, and makes all other connections read the schema again.
-    engine.execute("CREATE TABLE quorate_undo (id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE quorate_undo")
+    _create_sqlite_sequence(engine)
     engine.pragma("writable_schema", "on")
     try:
         text = tokens.text(0, len(tokens))
