@@ -131,3 +131,17 @@ def test_outlines_differ_exactly_if_no_log_has_both():
 
 def test_two_leaders_with_the_same_term_differ_by_their_commands():
     assert outline_of([1], [1], b"one").first_difference(outline_of([1], [1], b"another")) == 1
+
+
+def test_volumes_that_missed_a_rolling_reboot_return_one_at_a_time(caplog):
+    with running(keyspaces={}) as bed:
+        volumes = {}
+        for node in (1, 2, 3):
+            volumes[node] = bed.wipe(node)
+            bed.until(bed.is_healed)
+            bed.write(node, 2)
+        assert "mount it on one node at a time" in caplog.text
+        for node, files in volumes.items():
+            bed.put_back(node, files)
+            bed.until(bed.is_healed)
+            bed.check(node)
