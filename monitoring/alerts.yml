@@ -46,6 +46,7 @@ groups:
           runbook: docs/runbook.md#quoratediskfull
       - alert: QuorateHistorySplit
         expr: quorate_history_is_split == 1
+        for: 0m
         labels: {severity: page}
         annotations:
           summary: The cluster has two committed histories, so acknowledged writes are missing.
