@@ -43,7 +43,7 @@ def _revocation_checks(certificate: str, authority: str) -> ssl.VerifyFlags:
     """Choose whether to check the intermediate authorities too.
 
     OpenSSL then needs a current list of every authority in a chain. A file may have only the list of the last one,
-    which must not lock everybody out. So chains are checked once an authority above another has revoked something.
+    which must not refuse every peer. So chains are checked once an authority above another has revoked something.
     """
     known = certificates_in(plain_pem(Path(authority)))
     if certificate:
