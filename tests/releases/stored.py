@@ -396,6 +396,16 @@ def checkpoints_of(phase: str) -> Iterator[None]:
             yield
 
 
+@contextlib.contextmanager
+def left_unchanged(directory: Path) -> Iterator[None]:
+    """Put a directory back after a block. Nodes that ran on a copy instead would fork their repository."""
+    with tempfile.TemporaryDirectory() as scratch:
+        copy = shutil.copytree(directory, Path(scratch) / "copy")
+        yield
+        shutil.rmtree(directory)
+        shutil.move(copy, directory)
+
+
 def toml(value: object) -> str:
     if isinstance(value, dict):
         return "{ " + ", ".join(f"{key} = {toml(inner)}" for key, inner in value.items()) + " }"
@@ -491,10 +501,8 @@ def write(root: Path, port: int) -> int:
                 os.killpg(process.pid, signal.SIGKILL)
             else:
                 run(*back_up)
-    with tempfile.TemporaryDirectory() as scratch:  # a backup causes a checkpoint, so the increment is from a copy
-        copy = shutil.copytree(root / "cluster", Path(scratch) / "copy")
-        with cluster(3, copy):
-            run(*back_up)
+    with left_unchanged(root / "cluster"), cluster(3, root / "cluster"):  # a backup causes a checkpoint
+        run(*back_up)
     for log in [*root.rglob("*.log"), *root.rglob("lock.mdb")]:  # logs name this machine's paths
         log.unlink()
     print(f"{len(CLUSTER)} kinds of data written by quorate {quorate.__version__}")

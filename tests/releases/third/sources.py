@@ -35,6 +35,7 @@ from tests.releases.stored import (
     cluster,
     deadline,
     free_hundred,
+    left_unchanged,
     run,
     url_of,
     write_configs,
@@ -143,8 +144,7 @@ def write(root: Path, port: int) -> None:
                 os.killpg(process.pid, signal.SIGKILL)
             else:
                 run(*back_up)
-    # A backup causes a checkpoint, so the increment is from a copy.
-    with copy_of(root / "cluster") as copy, cluster(3, copy):
+    with left_unchanged(root / "cluster"), cluster(3, root / "cluster"):  # a backup causes a checkpoint
         run(*back_up)
     for file in [*root.rglob("*.log"), *root.rglob("lock.mdb"), *root.glob("django/shared.*")]:  # logs name paths
         file.unlink(missing_ok=True)
