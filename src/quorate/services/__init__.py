@@ -23,6 +23,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.isolation import refuse_in_workflow, running_loop
     from quorate.services.once import InDoubt, KeyReused
     from quorate.services.queues.handlers import check_handler, payload_type, result_type
+    from quorate.services.queues.job import Job
     from quorate.services.queues.lookup import (
         NOT_RETURNED,
         Counts,
@@ -34,7 +35,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.services.queues.queue import FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
-    from quorate.services.queues.worker import Drop, Job, Worker, running_job
+    from quorate.services.queues.worker import Drop, Worker, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.registry.catalog import Catalog
     from quorate.services.registry.health import health_check

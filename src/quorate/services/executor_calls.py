@@ -10,6 +10,8 @@ executor.
 
 import asyncio
 import concurrent.futures
+import contextlib
+import functools
 import logging
 import os
 from collections.abc import Callable
@@ -17,6 +19,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from quorate.client import Transaction
+from quorate.services import django_connections
 from quorate.services.attempts import WorkAttempt, latest
 from quorate.services.running import _threads, raise_instead_of_exit, run_function
 from quorate.services.stopping import Threads, worker_threads
@@ -36,6 +39,8 @@ class ExecutorCalls(WorkAttempt):
     """
 
     _own_pool: concurrent.futures.Executor | None = None
+    # The executor of `sync_to_async`, once the attempt has used it.
+    _shared_thread: concurrent.futures.Executor | None = None
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop | None = None, work: object = None, timeout_s: float | None = None
@@ -65,6 +70,9 @@ class ExecutorCalls(WorkAttempt):
                 await self._close(kind)
         finally:
             self.work = self._own_pool = self.coroutine = None  # a job and its attempt would refer to each other
+            if self._shared_thread is not None:
+                with contextlib.suppress(RuntimeError):  # the process ends
+                    self._shared_thread.submit(django_connections.leave_shared_thread, self)
             if self.overseer is not None:
                 self.overseer.on_end(self)
         if error is not None:
@@ -151,6 +159,11 @@ class _Wrapper:
         calls = latest.get()
         if not isinstance(calls, ExecutorCalls) or not calls.is_open or calls.loop is not self._loop:
             return self._run(executor, func, *args)
+        if executor is None:
+            func = functools.partial(django_connections.like_a_request, func)
+        elif django_connections.is_shared(executor):
+            calls._shared_thread = executor
+            func = functools.partial(django_connections.in_shared_thread, calls, func)
         if executor is None and not self._has_default:
             executor = calls._pool()
         return calls._start(self._run, executor, func, args)

@@ -33,6 +33,7 @@ from quorate.kernel.errors import (
     UsageError,
 )
 from quorate.services.attempts import latest
+from quorate.services.django_connections import like_a_request
 from quorate.services.stopping import worker_threads
 from quorate.shutdown import LastingPool
 
@@ -160,6 +161,6 @@ def _threads(_process_id: int) -> LastingPool:
 def _call(enter: Callable[[], None], function: Callable[[], object]) -> object:
     enter()
     try:
-        return function()
+        return like_a_request(function)
     except (StopIteration, SystemExit) as cause:  # the first cannot end a future, and the second would end the loop
         raise RuntimeError(f"the handler raised {cause!r}") from cause

@@ -12,7 +12,8 @@ import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
-from django.db import IntegrityError, close_old_connections, reset_queries
+from asgiref.sync import iscoroutinefunction
+from django.db import IntegrityError
 from django.utils.module_loading import import_string
 
 from quorate.api import BorrowedLoop
@@ -20,6 +21,7 @@ from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
 from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, progress_key, read_progress, to_result
 from quorate.django.tasks.schedules import declare_schedules
+from quorate.django.tasks.shared_loop import on_shared_loop
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Fenced, QuorateError, UsageError
 from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, handler_calls, is_final, objects, run_function
@@ -83,6 +85,7 @@ class _Attempt:
         self._job = job
         self._progress = Progress.of(job.payload)
         self._is_saved = False
+        self._noting: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         job = self._job
@@ -97,19 +100,24 @@ class _Attempt:
             progress.worker_ids.append(f"{socket.gethostname()[:50]}:{os.getpid()}")
         if stored or job.attempt > 1:
             await self._save()
-        job._on_failure = functools.partial(run_function, _like_a_request, self._fail_after)
-        noting = asyncio.create_task(self._note_start(copy.copy(progress)), name="store the start of a task")
+        job._on_failure = functools.partial(run_function, self._fail_after)
+        timer = asyncio.get_running_loop().call_later(START_STORED_AFTER_S, self._note_start, copy.copy(progress))
         try:
-            await run_function(_like_a_request, self._run_task)
+            await run_function(self._run_task)
         finally:
-            noting.cancel()
+            timer.cancel()
+            if self._noting is not None:
+                self._noting.cancel()
 
-    async def _note_start(self, progress: Progress) -> None:
+    def _note_start(self, progress: Progress) -> None:
         """Store that the first attempt runs. A task need not wait for that, and a short one needs no such write."""
-        await asyncio.sleep(START_STORED_AFTER_S)
-        if not self._is_saved:
+
+        async def store() -> None:
             with contextlib.suppress(QuorateError):  # its outcome may have been stored first
                 await self._save(first=progress)
+
+        if not self._is_saved:
+            self._noting = asyncio.create_task(store(), name="store the start of a task")
 
     @property
     def _is_over(self) -> bool:
@@ -136,17 +144,17 @@ class _Attempt:
             self._announce()
         else:
             progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
-            job.tx._after_commit += (functools.partial(_like_a_request, self._announce),)
+            job.tx._after_commit += (self._announce,)
 
     def _call(self) -> None:
         progress, exact = self._progress, self._job.payload.exact
         task = (result := to_result(progress, "RUNNING", self._backend.alias)).task
-        close_old_connections()
         signals.task_started.send(type(self._backend), task_result=result)
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
-        with attempts.ForkBoundary():
+        loop = on_shared_loop() if iscoroutinefunction(task.func) else contextlib.nullcontext()
+        with attempts.ForkBoundary(), loop:
             value = handler_calls.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
         progress.value = objects.encode_large(to_plain(task, RESULT, value, progress.exact), "the result")
 
@@ -197,13 +205,16 @@ class _Attempt:
     async def _save_and_end(self) -> None:
         """Store the outcome. If the acknowledgement can go with it, the worker needs no further request."""
         job, self._is_saved = self._job, True
+        assert job._shift is not None, "a worker runs it"
+        tx = self._db.transaction(while_held=job.held)
         try:
-            async with self._db.transaction(while_held=job.held) as tx:
-                tx.execute(*job._acknowledgement)
-                self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
-            job._is_acknowledged = True
+            tx.execute(*job._acknowledgement)
+            self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
+            await job._shift.commit(job, tx)
         except (*OUTAGES, Fenced):
             await self._save()
+        finally:
+            tx.leave()
 
     async def _patiently(self, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat a request. An outage must not use an attempt, as long as the lease lasts."""
@@ -213,11 +224,3 @@ class _Attempt:
             if self._job.held.remaining <= 0:
                 raise Fenced("the lease of this worker has ended; another worker gets the task")
             await asyncio.sleep(RETRY_S)
-
-
-def _like_a_request(function: Callable[..., None], *args: object) -> None:
-    try:
-        function(*args)
-    finally:
-        reset_queries()
-        close_old_connections()

@@ -27,8 +27,8 @@ from quorate.kernel.errors import (
 from quorate.resilience import remaining
 from quorate.services.actors.caller import CHECK_S, Caller, caller_of, shard_of
 from quorate.services.actors.records import ActorBase, Record, Reply, Request, callers
+from quorate.services.queues.job import Job
 from quorate.services.queues.queue import Queue
-from quorate.services.queues.worker import Job
 from quorate.services.registry.registration import Registration, ServeOptions, expose
 from quorate.services.rpc import Call, Interface, RemoteError
 from quorate.services.running import OUTAGES

@@ -23,8 +23,9 @@ from quorate.common import queue_messages as messages
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match
 from quorate.services.queues.handlers import check_handler
+from quorate.services.queues.job import Job
 from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
-from quorate.services.queues.worker import Drop, Job, Worker
+from quorate.services.queues.worker import Drop, Worker
 from quorate.services.running import RETRY_S, work_transaction
 from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 

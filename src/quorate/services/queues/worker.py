@@ -3,15 +3,14 @@
 import asyncio
 import contextlib
 import contextvars
+import functools
 import logging
-import math
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from quorate.client import Contender, Held, RangeKeyspace, RangeTransaction, RemoteExecutor, Transaction
+from quorate.client import Contender, Held, RemoteExecutor, Transaction
 from quorate.client.transaction import current_work
 from quorate.common import queue_messages as messages
 from quorate.env import restarted
@@ -23,7 +22,9 @@ from quorate.kernel.errors import (
 )
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
+from quorate.services.queues.acknowledgements import Acknowledgements
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
+from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue, stored_job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
@@ -32,13 +33,16 @@ from quorate.services.values import PAYLOAD_BYTES_MAX, decode
 
 log = logging.getLogger("quorate.queues")
 
-T = TypeVar("T")
 Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
 # Jobs that are started in one turn of the loop. The tasks of more would cause garbage collections.
 _START_COUNT: Final = 64
+# For this time after a step, an acknowledgement waits for the other jobs of that step, so that short ones end together.
+_GATHER_S: Final = 0.005
+# A job that was taken but has had no place for this time is left to other workers.
+_NEXT_S_MAX: Final = 0.25
 _UNOBSERVED: Final = contextlib.nullcontext()
 _TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithFirsts)
 
@@ -48,65 +52,6 @@ running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextva
 
 class Drop(Exception):
     """Raised by a handler to make its job a dead letter without further attempts."""
-
-
-@dataclass(slots=True)
-class Job(Generic[T]):
-    """One delivery of a job."""
-
-    id: int
-    payload: T
-    # 1, plus the number of earlier deliveries that failed or lost their worker.
-    attempt: int
-    # The worker's tenure. Writes with `while_held=job.held` are refused once the worker has lost its jobs.
-    held: Held
-    # The leader's wall clock at the delivery, in seconds since 1970.
-    taken_at: float
-    _begin: Callable[[], Transaction] = field(repr=False)
-    _tx: Transaction | None = field(default=None, repr=False)
-    # Called at the end of the grace time, in place of cancelling the handler.
-    _interrupt: Callable[[], object] | None = field(default=None, repr=False)
-    _remaining: Callable[[], float] = field(default=lambda: math.inf, repr=False)
-    # Whether `cancel(running=True)` has reached this worker.
-    is_cancelled: bool = field(default=False, init=False)
-    # Whether the last run of the handler has ended with a final refusal; see `Worker.on_refusal`.
-    _was_refused: bool = field(default=False, init=False, repr=False)
-    # The command that `tx` begins with.
-    _acknowledgement: tuple[bytes | int, ...] = field(default=(), init=False, repr=False)
-    # Whether a transaction with its acknowledgement was applied, so that the queue needs no outcome.
-    _is_acknowledged: bool = field(default=False, init=False, repr=False)
-    # Whether a commit of `tx` has had no answer.
-    _is_in_doubt: bool = field(default=False, init=False, repr=False)
-    # Whether the handler runs again after a conflict.
-    _is_repeated: bool = field(default=False, init=False, repr=False)
-    # Whether the queue has said that no handler has had this job before.
-    _is_first: bool = field(default=False, init=False, repr=False)
-    _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
-    _shift: "_Shift | None" = field(default=None, init=False, repr=False)
-    # Gets the error of a failed attempt, also that of its commit or its time limit.
-    _on_failure: Callable[[BaseException], Awaitable[None]] | None = field(default=None, init=False, repr=False)
-
-    @property
-    def remaining(self) -> float:
-        """Seconds until the `timeout` of the worker ends this attempt; infinite without one."""
-        return self._remaining()
-
-    @property
-    def tx(self) -> Transaction:
-        """A transaction that is applied together with the acknowledgement, after the handler has returned."""
-        if self._tx is None:
-            self._tx = self._begin()
-        return self._tx
-
-    def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
-        """Return the part of `tx` in a keyspace in ranges."""
-        return self.tx.tx_in(keyspace)
-
-    def rollback(self) -> None:
-        """Forget all reads and writes of `tx`."""
-        if self._tx is not None:
-            self._tx.leave()
-        self._tx = None
 
 
 class Worker(Stoppable):
@@ -210,6 +155,11 @@ class _Shift:
         # The handlers that run, by job and step.
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         self._jobs: dict[tuple[int, int], Job[Any]] = {}
+        self._acknowledgements = Acknowledgements(self._db, self._queue.key, held)
+        # A step that acknowledges a job also takes the next one for its place. But the first may still call functions
+        # after its commit. Until then it is in `_ending`, and the next one is in `_next` with what starts it.
+        self._ending: dict[tuple[int, int], None] = {}
+        self._next: dict[tuple[int, int], Callable[[], Coroutine[Any, Any, None]]] = {}
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
         self._number = self._answered = 0
@@ -232,7 +182,7 @@ class _Shift:
 
     @property
     def is_idle(self) -> bool:
-        return self._is_over or not (self._tasks or self._outcomes)
+        return self._is_over or not (self._tasks or self._next or self._outcomes)
 
     @property
     def is_waiting(self) -> bool:
@@ -249,7 +199,7 @@ class _Shift:
     async def run(self) -> None:
         listener = asyncio.create_task(self._listen(), name="wait for jobs")
         try:
-            while self._worker.concurrency or self._tasks or self._outcomes:
+            while self._worker.concurrency or self._tasks or self._next or self._outcomes:
                 try:
                     await self._take()
                 except OUTAGES:
@@ -257,6 +207,7 @@ class _Shift:
                     await asyncio.sleep(RETRY_S)
         finally:
             self._is_over = True
+            self._acknowledgements.release()
             self._report_step()
             tasks = [listener, *self._tasks.values()]
             for task in tasks:
@@ -302,6 +253,16 @@ class _Shift:
             self._step_ended.clear()
             await self._step_ended.wait()
 
+    async def commit(self, job: Job[Any], tx: Transaction) -> None:
+        """Commit a transaction that has the acknowledgement of a job; with the next step, if that saves a request."""
+        needs_no_step = self._is_expected and len(self._tasks) == 1
+        if not (needs_no_step or self._is_over or job._is_in_doubt) and self._acknowledgements.accepts(tx):
+            self._worker.wake.set()
+            await self._acknowledgements.wait_for_step((job.id, int(job._acknowledgement[-1])), tx)
+        if not tx._is_applied:
+            await tx.commit()
+        job._is_acknowledged = True
+
     def _report_step(self) -> None:
         self._step_ended.set()
         on_stepped, self.on_stepped = self.on_stepped, None
@@ -313,10 +274,14 @@ class _Shift:
         worker = self._worker
         worker.wake.clear()
         answered = self._answered
-        free_count = worker.concurrency - len(self._tasks)
+        if not worker.concurrency:
+            self._give_back(list(self._next))
+        free_count = worker.concurrency - len(self._tasks) + len(self._ending) + len(self._acknowledgements.waiting)
         if worker.threads.overseer is not None:
             free_count = min(free_count, worker.threads.overseer.left_count)
-        taken = await self._step(max(0, free_count))
+        taken = await self._step(max(0, min(free_count, worker.concurrency) - len(self._next)))
+        if taken is None:
+            return
         self._follow_notes(taken)
         if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
             self._collected_at = now
@@ -327,6 +292,7 @@ class _Shift:
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
         await self._start_jobs(taken.deliveries, taken.wall_ms / 1000, set(taken.first_ids))
         self._report_step()
+        started_at = self._loop.time()
         if worker.concurrency or self._tasks:
             wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
             self.due_ms = None if taken.wait_ms is None else taken.wall_ms + taken.wait_ms
@@ -335,6 +301,18 @@ class _Shift:
                 async with asyncio.timeout(wait_s):
                     await worker.wake.wait()
             self._is_resting = False
+        if self._acknowledgements.waiting:
+            await self._gather([(one.id, self._number) for one in taken.deliveries], started_at + _GATHER_S)
+
+    async def _gather(self, started: list[tuple[int, int]], until: float) -> None:
+        """Wait until some jobs have finished, or until a time of the loop."""
+        waiting = self._acknowledgements.waiting
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout_at(until):
+                for delivered in started:
+                    while delivered in self._next or (delivered in self._tasks and delivered not in waiting):
+                        self._worker.wake.clear()
+                        await self._worker.wake.wait()
 
     async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float, first_ids: set[int]) -> None:
         """Start the jobs of the last step. Short ones finish meanwhile, and are reported in the next step."""
@@ -344,11 +322,30 @@ class _Shift:
                 self._outcomes += [messages.Outcome(one.id, step, "conflict") for one in deliveries[first:]]
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
-                work = self._run_job(delivery, step, taken_at, is_first=delivery.id in first_ids)
-                self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
+                is_first = delivery.id in first_ids
+                self._next[delivery.id, step] = functools.partial(
+                    self._run_job, delivery, step, taken_at, is_first=is_first
+                )
+            self._fill_places()
             await asyncio.sleep(0)
+        if self._next:
+            self._loop.call_later(_NEXT_S_MAX, self._give_back, list(self._next))
+
+    def _fill_places(self) -> None:
+        while self._next and len(self._tasks) < self._worker.concurrency and not self._is_over:
+            delivered = next(iter(self._next))
+            self._tasks[delivered] = self._loop.create_task(self._next.pop(delivered)(), name="run a job")
+
+    def _give_back(self, deliveries: list[tuple[int, int]]) -> None:
+        """Return those jobs to the queue that still have no place, and offer no place that is still in use."""
+        for delivered in deliveries:
+            if self._next.pop(delivered, None) is not None:
+                self._outcomes.append(messages.Outcome(*delivered, "conflict"))
+                self._ending.clear()
+                self._worker.wake.set()
 
     def _follow_notes(self, taken: messages.TakenWithFirsts) -> None:
+        self._give_back([(job_id, step) for job_id, step in self._next if job_id in taken.cancelled])
         for delivered, job in self._jobs.items() if taken.cancelled else ():
             if job.id in taken.cancelled and not job.is_cancelled:
                 job.is_cancelled = True
@@ -362,7 +359,8 @@ class _Shift:
             log.warning(notice, self._worker.title, taken.undeclared)
         self._undeclared = taken.undeclared
 
-    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithFirsts:
+    async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithFirsts | None:
+        """Report outcomes and take jobs. Return None if the step was refused together with its acknowledgements."""
         self._number += 1
         epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
         step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
@@ -371,7 +369,14 @@ class _Shift:
             args = [b"QUORATE.QLIMITSTEP", *args[1:], msgspec.msgpack.encode(self._queue.limits)]
         # After a failure they stay like this until the next step, which follows without a call.
         self._is_stepping, self._is_expected, self._called_revision = True, False, 0
-        taken = _TAKEN.decode(await self._db.executor.write(args))
+        if acknowledged := list(self._acknowledgements.waiting):
+            reply = await self._acknowledgements.send_with(args)
+            if reply is None:
+                return None
+            self._ending.update((delivered, None) for delivered in acknowledged if delivered in self._tasks)
+        else:
+            reply = await self._db.executor.write(args)
+        taken = _TAKEN.decode(reply)
         self._answered = self._number
         del self._outcomes[: len(outcomes)]
         self._is_stepping, self._is_expected = False, len(taken.deliveries) < free_count
@@ -428,7 +433,10 @@ class _Shift:
             if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
                 last._tx.leave()
         del self._tasks[delivery.id, step]
-        if last and last._is_acknowledged and self._is_expected and self._worker.concurrency:
+        is_place_offered = self._is_expected or (delivery.id, step) in self._ending
+        self._ending.pop((delivery.id, step), None)
+        self._fill_places()
+        if last and last._is_acknowledged and is_place_offered and self._worker.concurrency:
             return
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
         if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
@@ -537,8 +545,7 @@ class _Shift:
         tx = job.tx
         while True:
             try:
-                await tx.commit()
-                job._is_acknowledged = True
+                await self.commit(job, tx)
             except OUTAGES:
                 if self._is_over:
                     raise

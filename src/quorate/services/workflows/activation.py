@@ -24,7 +24,7 @@ from quorate.client import Contender, Transaction
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, DefiniteError, Refused, TooLarge, UsageError
 from quorate.services.executor_calls import run_after_commit
-from quorate.services.queues.worker import Job
+from quorate.services.queues.job import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.workflows.event_jobs import put_jobs

@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
 from quorate.client import Database
-from quorate.services.queues.worker import Job, Worker
+from quorate.services.queues.job import Job
+from quorate.services.queues.worker import Worker
 from quorate.services.workflows.history import RunInfo
 from quorate.services.workflows.records import Records, Start
 

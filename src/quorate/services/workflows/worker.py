@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.client import Database
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.services.queues.worker import Job
+from quorate.services.queues.job import Job
 from quorate.services.telemetry import observe
 from quorate.services.values import Span
 from quorate.services.workflows import eager
