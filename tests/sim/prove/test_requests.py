@@ -194,7 +194,7 @@ def test_times_tokens_and_ids_do_not_refute(connect):
             )
             return query("INSERT INTO sales (note) VALUES (?) RETURNING id", f"after {first}")
 
-    expect(twice(request), "held", "sales.at, sales.luck, sales.note")
+    expect(twice(request), "held", "of a run in sales.at, sales.note", "not compared in sales.luck")
 
 
 @soak

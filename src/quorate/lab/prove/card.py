@@ -1,6 +1,8 @@
 """The result of a proof, and its text."""
 
+import sys
 import textwrap
+import warnings
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
@@ -37,6 +39,10 @@ class Card:
     unreached: list[str] = field(default_factory=list)
     # Further rows of the summary, with their labels.
     _remarks: list[tuple[str, str]] = field(default_factory=list, init=False, repr=False)
+    # The work and the values that the verdict does not cover.
+    _left_out: list[str] = field(default_factory=list, init=False, repr=False)
+    # The limit on switches, if it has excluded an order.
+    _switch_count_max: int | None = field(default=None, init=False, repr=False)
 
     @property
     def verdict(self) -> Literal["held", "refuted", "unknown"]:
@@ -44,10 +50,21 @@ class Card:
         return "refuted" if self.refuted else "unknown" if self.obstacle else "held"
 
     def check(self) -> None:
-        """Raise AssertionError with the card unless the verdict is "held"."""
+        """Raise AssertionError with the card unless the verdict is "held". Warn of what that verdict leaves out."""
         __tracebackhide__ = True
         if self.verdict != "held":
             raise AssertionError(str(self))
+        if self._left_out:
+            # Test runners hide what a passing test prints, and `warnings.warn` would fail it under `-W error`.
+            caller = sys._getframe(1)
+            warning = UserWarning(f"{self._headline()}; left out: {'; '.join(self._left_out)}")
+            warnings.showwarning(warning, UserWarning, caller.f_code.co_filename, caller.f_lineno)
+
+    def _headline(self) -> str:
+        line = f"{self.target} ({self.kind}): {self.verdict}"
+        if self.verdict != "held" or self._switch_count_max is None:
+            return line
+        return f"{line} up to {self._switch_count_max} {'switch' if self._switch_count_max == 1 else 'switches'}"
 
     def summary(self) -> str:
         """Return the card without the failing run."""
@@ -66,12 +83,12 @@ class Card:
                 rows.append(("open", claim))
             else:
                 rows.append(("held", f"{claim} ({_runs(count)})") if count else ("untested", claim))
-        for label, text in self._remarks:
-            parts = textwrap.wrap(text, 108) if label in ("cure", "note") else [text]
+        for label, text in [*self._remarks, *(("left out", one) for one in self._left_out)]:
+            parts = textwrap.wrap(text, 108) if label in ("cure", "note", "left out") else [text]
             rows += [("" if index else label, part) for index, part in enumerate(parts)]
         rows += [("unreached", ", ".join(self.unreached)), ("UNKNOWN", self.obstacle)]
         lines = [f"  {label:<10}{text}" for label, text in rows if text]
-        return "\n".join([f"{self.target} ({self.kind}): {self.verdict}", *lines])
+        return "\n".join([self._headline(), *lines])
 
     def __str__(self) -> str:
         if not self.refuted:

@@ -28,6 +28,7 @@ from quorate.lab.prove.outcomes import Outcome, Record, text_of
 from quorate.lab.prove.points import SERVICES, Point, current_point, own_place
 from quorate.lab.prove.source import describe
 from quorate.lab.prove.stage import Stage
+from quorate.lab.prove.templates import Spans
 from quorate.services import Worker, attempts
 from quorate.sim import Host, Incarnation, _is_own_code, _running_incarnation
 
@@ -79,7 +80,10 @@ class Trace:
     # How the invariant has failed.
     violation: str = ""
     notes: set[str] = field(default_factory=set)
+    # Work that did not run, and effects that are not part of the outcome.
+    left_out: set[str] = field(default_factory=set)
     simulated_s: float = 0.0
+    spans: Spans = ()
     modules: list[str] = field(default_factory=list)
 
     @property
@@ -147,12 +151,12 @@ class Interleaving:
     def on_mail(self, message: Any) -> None:
         """See `Watcher`."""
         vars(sys.modules["django.core.mail"]).setdefault("outbox", []).append(message)
-        self.trace.outcome[
-            Record.of(
-                "mail",
-                {"to": ", ".join(message.recipients()), "subject": str(message.subject), "body": str(message.body)},
-            )
-        ] += 1
+        parts = {"to": ", ".join(message.recipients()), "subject": str(message.subject), "body": str(message.body)}
+        for index, (content, _) in enumerate(getattr(message, "alternatives", ())):
+            parts[f"body.{index + 1}"] = str(content)
+        if message.attachments:
+            self.trace.left_out.add("the attachments of mails")
+        self.trace.outcome[Record.of("mail", parts)] += 1
 
     @contextlib.contextmanager
     def around(self, point: Point) -> Iterator[None]:
@@ -214,6 +218,8 @@ class Interleaving:
                     )
                 elif not (self._plan.has_retry and isinstance(result, Exception) and self._plan.fault[1] >= began):
                     break
+            if getattr(result, "streaming", False) is True:
+                self.trace.left_out.add(f"request {actor.name} returns a streaming response, whose body was not read")
             record = Record.of(f"result {actor.name}", result)
             text = (
                 f"raises {describe(result)}"
@@ -307,6 +313,8 @@ class Interleaving:
                 name = min(
                     ready, key=lambda one: (one in sleepers, not moves or one != moves[-1].actor, one[0] != "t", one)
                 )
+            if plan.is_shifted:  # a duration that the code measures must differ too
+                await asyncio.sleep(_SLICE_S)
             self._access = Access()
             moves.append(Move(name, tuple(ready), self._access))
             await self._step(ready[name], plan.fault[0] if plan.fault[1] == len(moves) - 1 else "")
@@ -337,7 +345,7 @@ class Interleaving:
             return
         for other in self._actors:
             if other.is_polling and other is not actor:
-                self.trace.notes.add(f"{other.point.place} polls; orders in which it gives up were not tried")
+                self.trace.left_out.add(f"{other.point.place} polls; orders in which it gives up were not tried")
             if not actor.has_slept:
                 other.is_polling = False
         events, self._released = self.trace.events, point
@@ -426,7 +434,7 @@ class Interleaving:
             dues = [one.due_ms * MILLISECOND - self._stage.wall_ns for one in self._workers() if one.due_ms]
             is_working = any(one.resting_with for one in self._workers())
             if not unfinished and not is_working and min(dues, default=deadline) >= deadline:
-                self.trace.notes.update(
+                self.trace.left_out.update(
                     [f"work that is due after more than {WAIT_S_MAX} s did not run"] if dues else []
                 )
                 return {}

@@ -25,15 +25,22 @@ class Access:
 
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
+    # The sequences from which it takes ids. It also reads them; `RaceSearch` decides whether it writes them.
+    draws: set[str] = field(default_factory=set)
 
     def add(self, other: "Access") -> None:
         """Include another one."""
         self.reads |= other.reads
         self.writes |= other.writes
+        self.draws |= other.draws
+
+    def sees(self, earlier: "Access") -> bool:
+        """Return whether it may depend on what an earlier one has written."""
+        return not (earlier.writes.isdisjoint(self.reads) and earlier.writes.isdisjoint(self.writes))
 
     def conflicts_with(self, other: "Access") -> bool:
         """Return whether the order of the two may matter."""
-        return bool(self.writes & (other.reads | other.writes) or self.reads & other.writes)
+        return self.sees(other) or other.sees(self)
 
 
 class Move(NamedTuple):

@@ -1,25 +1,19 @@
-"""The outcome of a run, and whether two outcomes are the same.
-
-An outcome is a multiset of records: rows, keys, mails, results and the state of stand-ins. Some of their values depend
-on the clock, on random numbers or on generated ids, and differ between any two orders. To find them, each run that
-serves as a reference is repeated with another clock, other random numbers and other ids.
-"""
+"""The outcome of a run: a multiset of records, which are rows, keys, mails, results and the state of stand-ins."""
 
 import contextlib
 import datetime as dt
 import decimal
 import enum
-import fnmatch
-import json
-import pickle
 import re
 import uuid
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from http.cookies import SimpleCookie
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import quorate.sql
 from quorate.api import SyncDatabase
+from quorate.lab.prove.decoding import decoded
 from quorate.lab.prove.fixtures import user_keys
 from quorate.sqlcore import quoted
 
@@ -46,7 +40,13 @@ _ATOMS: Final = (
     dt.time,
     dt.timedelta,
 )
-_ANY: Final = "…"
+# A word that may be an id or a token.
+_VARYING_WORD: Final = re.compile(r"[\w-]{16,}|\b[^\W\d]*+\d\w*+")
+
+
+class _NewId(NamedTuple):
+    table: str
+    number: int
 
 
 class Record(NamedTuple):
@@ -62,15 +62,25 @@ class Record(NamedTuple):
         """Return the record of any value."""
         return cls(subject, tuple(_flattened("", value, _DEPTH_MAX)))
 
+    @property
+    def has_new_id(self) -> bool:
+        """Whether it is a new row, or refers to one."""
+        return any(value.startswith("<new ") for _, value in self.fields)
+
 
 Outcome: TypeAlias = Counter[Record]
 
 
 def _flattened(path: str, value: Any, depth: int) -> Iterator[tuple[str, str]]:
-    if isinstance(value, str | bytes) and value[:1] in ("{", "[", b"{", b"["):
-        with contextlib.suppress(ValueError):
-            value = json.loads(value)
-    if isinstance(value, BaseException):
+    if isinstance(value, memoryview | bytearray):
+        value = bytes(value)
+    if isinstance(value, str | bytes):
+        value = decoded(value)
+    if isinstance(value, _NewId):
+        yield path, f"<new {value.table} {value.number}>"
+    elif isinstance(value, dt.datetime):
+        yield path, value.isoformat(" ")
+    elif isinstance(value, BaseException):
         yield path, f"raises {type(value).__name__}"
     elif isinstance(value, _ATOMS):
         yield path, repr(value)
@@ -81,9 +91,18 @@ def _flattened(path: str, value: Any, depth: int) -> Iterator[tuple[str, str]]:
             yield from _flattened(f"{path}.{name}", part, depth - 1)
 
 
+def _rank_of(item: tuple[object, object]) -> tuple[str, str, str]:
+    """Sort the items of a dictionary so that other ids or tokens as keys do not change their order."""
+    key = str(item[0])
+    outline = _VARYING_WORD.sub("#", key)
+    if outline == key:
+        return key, "", key
+    return outline, str([value for _, value in _flattened("", item[1], 1) if len(value) < 16]), key
+
+
 def _parts_of(value: Any) -> Mapping[Any, object]:
     if isinstance(value, Mapping):
-        return dict(sorted(value.items(), key=lambda item: str(item[0])))
+        return dict(sorted(value.items(), key=_rank_of))
     if isinstance(value, list | tuple | set | frozenset):
         return dict(enumerate(value if isinstance(value, list | tuple) else sorted(value, key=repr)))
     if hasattr(value, "status_code"):
@@ -92,7 +111,10 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
             if getattr(value, "is_rendered", True)
             else b""
         )
-        return {"status": value.status_code, "location": getattr(value, "headers", {}).get("Location"), "body": body}
+        parts = {"status": value.status_code, "location": getattr(value, "headers", {}).get("Location"), "body": body}
+        if isinstance(cookies := getattr(value, "cookies", None), SimpleCookie) and cookies:
+            parts["cookies"] = {name: cookie.value for name, cookie in cookies.items()}
+        return parts
     names = (
         getattr(value, "__struct_fields__", None)
         or getattr(value, "__dataclass_fields__", None)
@@ -108,13 +130,39 @@ def system_records(name: str, system: object) -> Iterator[Record]:
         yield from (Record.of(f"{name}.{attribute}", item) for item in items)
 
 
+def row_record(table: str, values: Mapping[str, object], ids: Mapping[str, tuple[str, int]]) -> Record:
+    """Return the record of a row. For each column with ids, `ids` has their table and its last id in the fixtures."""
+    marked = dict(values)
+    for column, (owner, last_id) in ids.items():
+        if type(value := values.get(column)) is int and value > last_id:
+            marked[column] = _NewId(owner, value)
+    return Record.of(table, marked)
+
+
+def stored_key_record(key: bytes, execute: Callable[..., Any]) -> Record:
+    """Read a key of Quorate or Redis, with a function that sends a command."""
+    kind = execute("TYPE", key)
+    if isinstance(kind, bytes):
+        kind = kind.decode()
+    command, *arguments = [b"XRANGE", b"-", b"+"] if kind == "stream" else KEY_READS.get(kind, [b"DUMP"])
+    value = execute(command, key, *arguments)
+    if kind == "stream":
+        value = [fields for _, fields in value]
+    elif kind == "set":
+        value = set(value)
+    elif kind == "hash" and isinstance(value, list):
+        value = dict(zip(value[::2], value[1::2], strict=True))
+    subject, fields = key_record(key.decode(errors="backslashreplace"), value)
+    if execute("PTTL", key) >= 0:
+        fields += ((".expires", "True"),)
+    return Record(subject, fields)
+
+
 def key_record(name: str, value: object) -> Record:
     """Return the record of a key. Names with different ids or tokens are one subject, as the rows of a table are."""
     subject = "key"
     if name.startswith("django:{"):
         subject, name = "cache", name.partition("}:")[2]
-        with contextlib.suppress(Exception):
-            value = pickle.loads(value)  # type: ignore[arg-type]  # written by the application under proof
     pattern = re.sub(r"[^\W_]+", lambda word: word[0] if word[0].isalpha() and len(word[0]) < 20 else "#", name)
     return Record.of(f"{subject} {pattern}", {"name": name, "value": value})
 
@@ -124,8 +172,8 @@ class Stored:
 
     def __init__(self, db: SyncDatabase) -> None:
         self.entries: list[tuple[str, str, str]] = []
-        # (Database, table, column) → the highest id that the fixtures have there, or in the table that it refers to.
-        self._last_ids: dict[tuple[str, str, str], int] = {}
+        # For each database and table, the `ids` of `row_record`.
+        self._ids: dict[tuple[str, str], dict[str, tuple[str, int]]] = {}
         for name, sql, tables in _databases(db):
             self.entries += sql.execute(
                 "SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND type != 'index'"
@@ -135,10 +183,12 @@ class Stored:
                 keys = sql.execute("SELECT name, lower(type) FROM pragma_table_info(?) WHERE pk", [table]).fetchall()
                 if [kind for _, kind in keys] == ["integer"]:
                     query = f"SELECT coalesce(max({quoted(keys[0][0])}), 0) FROM {quoted(table)}"
-                    last[table] = self._last_ids[name, table, keys[0][0]] = sql.execute(query).fetchall()[0][0]
+                    last[table] = (table, sql.execute(query).fetchall()[0][0])
+                    self._ids[name, table] = {keys[0][0]: last[table]}
             for table in tables:
                 references = sql.execute('SELECT "from", "table" FROM pragma_foreign_key_list(?)', [table])
-                self._last_ids |= {(name, table, column): last[other] for column, other in references if other in last}
+                own = self._ids.setdefault((name, table), {})
+                own.update({column: last[other] for column, other in references if other in last})
 
     def records(self, db: SyncDatabase) -> Iterator[Record]:
         """Yield all rows and keys, and the number of jobs that wait in each queue."""
@@ -147,14 +197,9 @@ class Stored:
                 rows = sql.execute(f"SELECT * FROM {quoted(table)}")
                 for row in rows:
                     values = {column[0]: value for column, value in zip(rows.description or (), row, strict=True)}
-                    for column, value in values.items():
-                        if type(value) is int and value > self._last_ids.get((name, table, column), value):
-                            values[column] = "new"
-                    yield Record.of(table, values)
+                    yield row_record(table, values, self._ids.get((name, table), {}))
         for key in user_keys(db):
-            kind = db.execute("TYPE", key)
-            read = KEY_READS.get(kind.decode() if isinstance(kind, bytes) else kind, [b"DUMP"])
-            yield key_record(key.decode(errors="backslashreplace"), db.execute(read[0], key, *read[1:]))
+            yield stored_key_record(key, db.execute)
         for name in db.queue_names():
             counts = db.queue(name).counts()
             if count := counts.ready + counts.delayed + counts.blocked:
@@ -171,78 +216,8 @@ def _databases(db: SyncDatabase) -> Iterator[tuple[str, quorate.sql.Database, li
             yield name, sql, sorted(table for (table,) in rows if not table.startswith(("sqlite_", "quorate_")))
 
 
-class Comparison:
-    """Compares outcomes, without their noise and without the subjects and fields that match a pattern."""
-
-    def __init__(self, patterns: Sequence[str]) -> None:
-        self._patterns = patterns
-        self.noisy: set[str] = set()
-        # Values that count although their field is noisy, such as NULL and the times of the fixtures.
-        self._steady: set[tuple[str, str]] = set()
-
-    def learn(self, outcome: Outcome, repeated: Outcome) -> None:
-        """Find the noise, from a run and its repetition."""
-        one, other = (
-            {(_name(record, path), value) for record in run for path, value in record.fields}
-            for run in (outcome, repeated)
-        )
-        self._steady |= one & other
-        self.noisy |= {name for name, _ in one ^ other}
-
-    def _is_ignored(self, name: str) -> bool:
-        return any(fnmatch.fnmatchcase(name, one) or fnmatch.fnmatchcase(name, f"{one}[. ]*") for one in self._patterns)
-
-    def _plain(self, outcome: Outcome) -> Outcome:
-        def shown(name: str, value: str) -> str:
-            is_noise = (
-                name in self.noisy
-                and (name, value) not in self._steady
-                and value != "None"
-                and not value.startswith("raises ")
-            )
-            return _ANY if is_noise else value
-
-        plain: Outcome = Counter()
-        for record, count in outcome.items():
-            fields = [
-                (path, shown(name, value))
-                for path, value in record.fields
-                if not self._is_ignored(name := _name(record, path))
-            ]
-            if not self._is_ignored(record.subject):
-                plain[Record(record.subject, tuple(fields))] += count
-        return plain
-
-    def differences(self, found: Outcome, expected: Outcome) -> dict[str, str]:
-        """Return each subject in which two outcomes differ, with a sentence about it."""
-        one, other = self._plain(found - expected), self._plain(expected - found)
-        sides: defaultdict[str, tuple[list[Record], list[Record]]] = defaultdict(lambda: ([], []))
-        for side, records in enumerate((one - other, other - one)):
-            for record in records.elements():
-                sides[record.subject][side].append(record)
-        # A cache may always lose an entry.
-        return {
-            name: _sentence(name, *both) for name, both in sides.items() if both[0] or not name.startswith("cache ")
-        }
-
-
-def _name(record: Record, path: str) -> str:
-    return record.subject + path
-
-
-def _sentence(subject: str, surplus: list[Record], missing: list[Record]) -> str:
-    if len(surplus) != len(missing):
-        extra = max(surplus, missing, key=len)[0]
-        word = "many" if len(surplus) > len(missing) else "few"
-        return f"{subject}: {abs(len(surplus) - len(missing))} too {word} ({text_of(extra.fields)})"
-    found = surplus[0].fields
-    nearest = min((one.fields for one in missing), key=lambda fields: len(set(fields) ^ set(found)))
-    own, others = [one for one in found if one not in nearest], [one for one in nearest if one not in found]
-    return f"{subject}: {text_of(own)} instead of {text_of(others)}"
-
-
 def text_of(fields: Sequence[tuple[str, str]]) -> str:
     """Return the first fields of a record as one line."""
-    telling = [one for one in fields if one[1] not in (_ANY, "'new'", "None")] or fields
+    telling = [one for one in fields if one[1] != "None" and not one[1].startswith("<new ")] or fields
     parts = [f"{path[1:]}={value}".removeprefix("=") for path, value in telling]
     return ", ".join(part if len(part) <= 50 else f"{part[:49]}…" for part in parts[:4]) or "nothing"

@@ -5,21 +5,24 @@ import functools
 import inspect
 import re
 import sys
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final
 
 from quorate.api import shared_client
 from quorate.kernel import SECOND
 from quorate.kernel.errors import UsageError
+from quorate.lab.prove.bounds import RaceSearch
 from quorate.lab.prove.card import Card, Refutation
+from quorate.lab.prove.comparison import Comparison, Observation, Reference
 from quorate.lab.prove.cures import explain, shown, title_of
 from quorate.lab.prove.fixtures import Fixtures
 from quorate.lab.prove.forks import Missing, NoVerdict, in_child
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
-from quorate.lab.prove.orders import Order, Orders
-from quorate.lab.prove.outcomes import Comparison, Outcome
+from quorate.lab.prove.orders import Order
+from quorate.lab.prove.outcomes import Outcome
 from quorate.lab.prove.source import RUN_COUNT, Scenario, call_plain, describe
 from quorate.lab.prove.stage import URL, Stage
 from quorate.lab.prove.stand_ins import StandIns
@@ -29,11 +32,15 @@ SERIAL: Final = "the outcome is that of a serial order"
 ONCE_OR_NEVER: Final = "the request takes effect once, or not at all"
 ONCE: Final = "the request takes effect once"
 REAL_S_MAX: Final = 300
+# Three requests have this many serial orders.
+_RECHECK_COUNT_MAX: Final = 6
 
 _CRASH_CURE: Final = (
     "commit the writes and their tasks in one transaction; "
     "make what may be repeated check a unique key, and pass that key to outside systems"
 )
+_COUNTED_ONLY: Final = {"mock": "the arguments of the mock", "queue": "the jobs that still wait in the queue"}
+_LOOSE: Final = {"token": "tokens are renamed in", "time": "times may differ by the duration of a run in"}
 Request = Callable[..., object]
 
 
@@ -44,6 +51,7 @@ def race(
     outside: Mapping[str, Callable[[], object]] | None = None,
     ignore: Sequence[str] = (),
     runs: int = RUN_COUNT,
+    switches: int | None = None,
     schedule: str | None = None,
 ) -> Card:
     """Run up to three functions at once, with their tasks, in every order of their statements: `race(a, b).check()`.
@@ -57,9 +65,18 @@ def race(
         outside: Dotted name of a global → class of its stand-in.
         ignore: What need not be as in a serial order, such as "shop_order.number".
         runs: The verdict is "unknown" if the search needs more.
+        switches: Try only the orders that interrupt a request or task at most this many times.
         schedule: Replay only this order, as a card prints it.
     """
-    scenario = Scenario(kind="race", invariant=invariant, setup=setup, outside=outside or {}, ignore=ignore, runs=runs)
+    scenario = Scenario(
+        kind="race",
+        invariant=invariant,
+        setup=setup,
+        outside=outside or {},
+        ignore=ignore,
+        runs=runs,
+        switches=switches,
+    )
     return prove_requests(_title(requests), requests, scenario, schedule)
 
 
@@ -131,12 +148,14 @@ class _Proof:
     def __init__(self, card: Card, requests: Sequence[Request], scenario: Scenario, fixtures: Fixtures) -> None:
         self._card, self._scenario = card, scenario
         self._requests = [functools.partial(call_plain, one, lambda: shared_client(URL)) for one in requests]
-        self._comparison = Comparison(scenario.ignore)
         self._stage = Stage(fixtures)
         self._stage.prepare(scenario)
         self._stand_ins = StandIns(self._stage.points, scenario.outside)
         self._stage.before.update(self._stand_ins.records())
-        self._references: list[Outcome] = []
+        self._comparison = Comparison(scenario.ignore, self._stage.before)
+        # The serial orders that have run, by their beginnings.
+        self._references: dict[Order, Reference] = {}
+        self._left_out: set[str] = set()
         self._notes: set[str] = set()
         self._has_effect, self._ending = False, ""
         # The requests, and "t" for tasks, that have failed in every run.
@@ -158,17 +177,22 @@ class _Proof:
                 )
             if not self._has_effect and not card.obstacle:
                 card.obstacle = f"no run has written or sent anything; {self._ending}"
-        if noisy := sorted(self._comparison.noisy):
-            names = ", ".join(noisy[:8]) + (f" and {len(noisy) - 8} more" if noisy[8:] else "")
-            self._notes.add(f"not compared, because they follow from time, chance or new ids: {names}")
+        if not card.refuted:
+            for kind, words in _LOOSE.items():
+                if names := self._comparison.loose[kind] - self._comparison.left_out:
+                    self._notes.add(f"{words} {', '.join(sorted(names))}")
+            if names := self._comparison.left_out:
+                self._left_out.add(f"what follows from time or chance is not compared in {', '.join(sorted(names))}")
+            card._left_out += sorted(self._left_out)
         card._remarks += [("note", note) for note in sorted(self._notes)]
         return card
 
     def _race(self, plan: Plan | None) -> None:
-        orders, serial = Orders(), self._serial_outcomes()
+        orders = RaceSearch(self._scenario.switches, has_invariant=bool(self._scenario.invariant))
+        serial = self._serial_orders()
         for beginning, sleepers in orders if plan is None else [plan[:2]]:
             trace = self._run(Plan(beginning, sleepers))
-            wrong = self._compare(trace.outcome, self._references, serial) if SERIAL in self._card.tested else {}
+            wrong = self._compare(trace, serial) if SERIAL in self._card.tested else {}
             schedule = ",".join(f"{actor}x{len(list(steps))}" for actor, steps in groupby(trace.order))
             if self._judge(trace, wrong, schedule):
                 units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
@@ -181,15 +205,17 @@ class _Proof:
                 return
             if plan is None:
                 orders.learn(beginning, trace.moves)
+        if orders.is_cut:
+            self._card._switch_count_max = self._scenario.switches
 
-    def _serial_outcomes(self) -> Iterator[Outcome]:
-        """Yield the outcome of each order of whole requests and tasks."""
+    def _serial_orders(self) -> Iterator[Order]:
+        """Add each order of whole requests and tasks to the references, and yield its beginning."""
         beginnings: deque[Order] = deque([()])
         while beginnings:
             trace = self._reference(beginning := beginnings.popleft())
             for index, move in list(enumerate(trace.moves))[len(beginning) :]:
                 beginnings += [(*trace.order[:index], other) for other in move.ready if other != move.actor]
-            yield trace.outcome
+            yield beginning
 
     def _reference(self, beginning: Order) -> Trace:
         trace = self._run(Plan(beginning, is_serial=True))
@@ -201,21 +227,34 @@ class _Proof:
                 "the code takes another path some seconds later, or with other random numbers; "
                 'fix that choice in the test, or use an invariant with ignore=["*"]'
             )
-        self._comparison.learn(trace.outcome, repeated.outcome)
+        self._references[beginning] = self._comparison.reference([self._observe(trace), self._observe(repeated)])
         return trace
 
-    def _compare(self, outcome: Outcome, known: list[Outcome], more: Iterator[Outcome]) -> dict[str, str]:
+    def _observe(self, trace: Trace) -> Observation:
+        return Observation(trace.outcome if self._card.kind == "race" else _effects(trace.outcome), trace.spans)
+
+    def _compare(self, trace: Trace, more: Iterator[Order]) -> dict[str, str]:
         """Return how an outcome differs from the nearest right one. Further ones are run only if none fits."""
-        while True:
-            nearest = min((self._comparison.differences(outcome, one) for one in known), key=len, default=None)
-            if nearest == {} or (another := next(more, None)) is None:
-                return nearest or {}
-            known.append(another)
+        found = self._observe(trace)
+        wrong = {}
+        for beginning in chain(list(self._references), more):
+            wrong[beginning] = self._comparison.differences(found, self._references[beginning])
+            if not wrong[beginning]:
+                return {}
+        # The second or the minute of a real server may have changed since the references ran. Then one more
+        # repetition shows which values follow from it.
+        for beginning in sorted(wrong, key=lambda one: len(wrong[one]))[:_RECHECK_COUNT_MAX]:
+            late = self._observe(self._timed(Plan(beginning, is_serial=True, is_shifted=True)))
+            reference = self._comparison.reference([*self._references[beginning].observations, late])
+            self._references[beginning] = reference
+            wrong[beginning] = self._comparison.differences(found, reference)
+        return min(wrong.values(), key=len)
 
     def _crash(self, plan: Plan | None) -> None:
         calm = self._reference(())
         if self._failing or self._judge(calm, {}, ""):
             return
+        untouched = self._comparison.reference([Observation(self._stage.before, calm.spans)])
         faults = [("crash", index) for index, point in enumerate(calm.points) if point.kind != "start"]
         # After an error the code may take another path on purpose, so only an invariant can judge it.
         for index, point in enumerate(calm.points) if self._scenario.invariant else ():
@@ -233,10 +272,10 @@ class _Proof:
             )
             self._card.faults[name] += 1
             may_vanish = not self._scenario.retry and trace.order[index][0] != "t"
-            right = [_effects(calm.outcome), *[self._stage.before] * may_vanish]
-            wrong = self._compare(_effects(trace.outcome), right, iter(())) if name == "crash" else None
-            if wrong:
-                wrong = self._comparison.differences(_effects(trace.outcome), right[0])
+            wrong: dict[str, str] | None = None
+            if name == "crash":
+                has_vanished = may_vanish and not self._comparison.differences(self._observe(trace), untouched)
+                wrong = {} if has_vanished else self._compare(trace, iter(()))
             if self._judge(trace, wrong, f"{name}@{index}"):
                 self._card._remarks.append(("cure", _CRASH_CURE))
                 return
@@ -255,11 +294,18 @@ class _Proof:
 
     def _run(self, plan: Plan) -> Trace:
         if self._card.run_count >= self._scenario.runs:
-            raise NoVerdict(f"the search was cut after {self._scenario.runs} runs; raise `runs`, or prove less at once")
-        trace = in_child(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
+            advice = "prove less at once"
+            if self._card.kind == "race" and self._scenario.switches is None:
+                advice = "try only the simpler orders, with switches=2"
+            raise NoVerdict(f"the search was cut after {self._scenario.runs} runs; raise `runs`, or {advice}")
+        trace = self._timed(plan)
         self._card.run_count += 1
         self._card.simulated_s += trace.simulated_s
         self._notes |= trace.notes
+        self._left_out |= trace.left_out
+        for kind, _, name in (record.subject.partition(" ") for record in trace.outcome - self._stage.before):
+            if kind in _COUNTED_ONLY and name:
+                self._left_out.add(f"{_COUNTED_ONLY[kind]} {name}")
         self._has_effect |= (
             any(one.committed or one.kind == "outside" or one.verb == "write" for one in trace.points)
             or _effects(trace.outcome) != self._stage.before
@@ -273,6 +319,12 @@ class _Proof:
         self._failing = {
             actor: error for actor, error in errors.items() if self._failing is None or actor in self._failing
         }
+        return trace
+
+    def _timed(self, plan: Plan) -> Trace:
+        began_s = time.time()
+        trace = in_child(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
+        trace.spans += ((began_s, time.time()),)
         return trace
 
     def _perform(self, plan: Plan) -> Trace:
@@ -296,6 +348,7 @@ class _Proof:
 
         stage.call("judge", judge)
         run.trace.simulated_s = (stage.world.now - began) / SECOND
+        run.trace.spans = ((stage.shift_ns / SECOND, stage.shift_ns / SECOND + run.trace.simulated_s),)
         run.trace.modules = [name for name in sys.modules if name not in modules]
         return run.trace
 

@@ -48,6 +48,7 @@ class Scenario:
         ignore: For race and crash: patterns of what is not compared, such as "orders.number", "mail" or "result".
         retry: For crash: whether a request that has failed is made again.
         runs: For race and crash: the verdict is "unknown" if the search needs more runs.
+        switches: For race: try only the orders that interrupt a request or task at most this many times.
     """
 
     inputs: Sequence[Any] = ((),)
@@ -61,6 +62,7 @@ class Scenario:
     ignore: Sequence[str] = ()
     retry: bool = False
     runs: int = RUN_COUNT
+    switches: int | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.inputs, list | tuple) or not 1 <= len(self.inputs) <= 20:
@@ -69,6 +71,8 @@ class Scenario:
             raise UsageError(f"ignore must be a list of patterns, got {self.ignore!r}")
         if not isinstance(self.runs, int) or self.runs < 1:
             raise UsageError(f"runs must be at least 1, got {self.runs!r}")
+        if self.switches is not None and (type(self.switches) is not int or self.switches < 1):
+            raise UsageError(f"switches must be at least 1, got {self.switches!r}")
         if self.setup is not None and (not callable(self.setup) or inspect.iscoroutinefunction(self.setup)):
             raise UsageError(f"setup must be a plain function, got {self.setup!r}")
         if self.invariant is not None and not callable(self.invariant):

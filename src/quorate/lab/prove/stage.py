@@ -31,6 +31,7 @@ from quorate.lab.prove.outcomes import Stored
 from quorate.lab.prove.points import Points, has_django
 from quorate.lab.prove.source import Scenario, describe, run_setup
 from quorate.lab.prove.statements import Tables
+from quorate.lab.prove.templates import ID_SHIFT
 from quorate.server import Storage
 from quorate.sim import DiskPolicy, Host, LinkPolicy, SimulationError, TCPPolicy, World, _running_incarnation, patched
 from quorate.workers.app import App
@@ -43,7 +44,6 @@ _BRIEF: Final = Duration(10 * MICROSECOND)
 # For the election, and for the leases of a process that has loaded the fixtures.
 _REST_S: Final = 4
 _SHIFT: Final = seconds(7.123457)
-_ID_SHIFT: Final = 1_000
 _WORK_S_MAX: Final = 3_600
 
 
@@ -169,10 +169,16 @@ class Stage:
     def shift(self) -> None:
         """Change the clocks, the ids of new rows, and the random numbers of SQLite."""
         self.shift_ns = _SHIFT
-        apsw.randomness(_ID_SHIFT)
+        apsw.randomness(ID_SHIFT)
         coordinator = pkgutil.resolve_name("quorate.server.sql.coordinator:Coordinator")
         new_ids = coordinator._new_ids
-        coordinator._new_ids = lambda *args: new_ids(*args[:-1], args[-1] + _ID_SHIFT)
+        first_ids: dict[str, int] = {}
+
+        def shifted_ids(owner: object, transaction: object, table: str, id_count: int, lowest: int) -> Any:
+            first = first_ids.setdefault(table, lowest + ID_SHIFT * (len(first_ids) + 1))
+            return new_ids(owner, transaction, table, id_count, max(first, lowest))
+
+        coordinator._new_ids = shifted_ids
 
     def host(self, name: str) -> Host:
         """Return a new host."""

@@ -1,0 +1,114 @@
+"""Chooses the orders of a race: all that can differ, or those with a limited number of switches.
+
+A *switch* stops an actor that could go on. To change to another actor because one has ended or waits is free.
+
+Source: Musuvathi and Qadeer, "Iterative Context Bounding for Systematic Testing of Multithreaded Programs", 2007.
+"""
+
+import heapq
+from collections.abc import Iterator, Sequence
+
+from quorate.lab.prove.orders import Move, Order, Orders, Sleepers
+
+
+class BoundedOrders:
+    """Like `Orders`, but yields an equivalent of each order with at most some switches.
+
+    `Orders` cannot just stop at the limit: it may skip an order within the limit for an equivalent one beyond it.
+    This search skips a switch before a step only if no run has a later step of another actor that conflicts with it.
+    Then the same switch after that step gives the same outcome, and needs no further switch.
+    """
+
+    def __init__(self, switch_count_max: int) -> None:
+        self._switch_count_max = switch_count_max
+        self._known: set[Order] = set()
+        self._heap: list[tuple[int, Order]] = [(0, ())]
+        self.is_cut = False
+
+    def __iter__(self) -> Iterator[tuple[Order, Sleepers]]:
+        while self._heap:
+            yield heapq.heappop(self._heap)[1], {}
+
+    def learn(self, _beginning: Order, moves: Sequence[Move]) -> None:
+        """Plan the runs that branch off this one."""
+        order = tuple(move.actor for move in moves)
+        contested = [index for index in range(len(moves)) if _is_contested(moves, index)]
+        switch_count = 0
+        # After the last conflict, all orders are equivalent.
+        for index, move in enumerate(moves[: max(contested, default=-1) + 1]):
+            self._known.add(order[: index + 1])
+            if index == 0 or order[index - 1] not in move.ready:
+                self._plan(order[:index], move.ready, switch_count)
+            elif order[index - 1] != move.actor:
+                switch_count += 1
+            elif index in contested:
+                self._plan(order[:index], move.ready, switch_count + 1)
+
+    def _plan(self, beginning: Order, actors: Order, switch_count: int) -> None:
+        for order in {(*beginning, actor) for actor in actors} - self._known:
+            if switch_count > self._switch_count_max:
+                self.is_cut = True
+            else:
+                self._known.add(order)
+                heapq.heappush(self._heap, (switch_count, order))
+
+
+def _is_contested(moves: Sequence[Move], index: int) -> bool:
+    move = moves[index]
+    return any(one.actor != move.actor and one.access.conflicts_with(move.access) for one in moves[index + 1 :])
+
+
+class RaceSearch:
+    """Yields the beginning of each run, and its sleepers. Call `learn` after each run.
+
+    Two inserts into one table take their ids in some order. The other order gives the same outcome with other ids,
+    unless something compares the ids, as ORDER BY id does. Only an invariant can do that, or a step that depends on
+    both inserts. So inserts do not conflict until a run has such a step; then the search begins again.
+    """
+
+    def __init__(self, switch_count_max: int | None, *, has_invariant: bool) -> None:
+        self._switch_count_max = switch_count_max
+        self._has_invariant = has_invariant
+        self._ordered: set[str] = set()
+        self._begin()
+
+    def _begin(self) -> None:
+        self._orders = Orders() if self._switch_count_max is None else BoundedOrders(self._switch_count_max)
+        self._planned = iter(self._orders)
+
+    @property
+    def is_cut(self) -> bool:
+        """Whether the limit on switches has excluded an order."""
+        return isinstance(self._orders, BoundedOrders) and self._orders.is_cut
+
+    def __iter__(self) -> Iterator[tuple[Order, Sleepers]]:
+        while planned := next(self._planned, None):
+            yield planned
+
+    def learn(self, beginning: Order, moves: Sequence[Move]) -> None:
+        """Plan the runs that follow from this one."""
+        if observed := self._observed(moves) - self._ordered:
+            self._ordered |= observed
+            if beginning:
+                self._begin()
+                return
+        for move in moves:
+            move.access.writes |= move.access.draws & self._ordered
+        self._orders.learn(beginning, moves)
+
+    def _observed(self, moves: Sequence[Move]) -> set[str]:
+        """Return the sequences from which some step may have seen the ids of two actors."""
+        if self._has_invariant:
+            return {name for move in moves for name in move.access.draws}
+        # For each step, the sequences and actors of the draws that it depends on.
+        known: list[set[tuple[str, str]]] = []
+        latest: dict[str, set[tuple[str, str]]] = {}
+        for move in moves:
+            own = {(name, move.actor) for name in move.access.draws} | latest.get(move.actor, set())
+            for earlier, draws in zip(moves, known, strict=False):
+                may_have_started_it = move.actor not in latest and move.actor not in earlier.ready
+                if not draws <= own and (may_have_started_it or move.access.sees(earlier.access)):
+                    own |= draws
+            known.append(own)
+            latest[move.actor] = own
+        return {name for own in latest.values() for name, one in own for same, two in own if name == same and one < two}
