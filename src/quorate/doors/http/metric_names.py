@@ -43,6 +43,7 @@ NODE: Final = {
     "slow_batches_total": "Batches that took longer than slowlog-log-slower-than.",
     "timed_out_total": "Writes that reached the request timeout.",
     "lost_in_leader_change_total": "Writes that were not executed because the leader changed.",
+    "pipeline_waits_total": "Times that a pipeline was held back, because the node had enough requests in flight.",
     "overloaded_total": "Requests refused on arrival, because too many were pending or disks were full.",
     "request_duration_seconds": "Time from accepting a request to its reply; each gets the time of its batch.",
     "replication_duration_seconds": "Time from proposing a batch until this node starts to apply it.",

@@ -8,7 +8,8 @@ its replies. Meanwhile `defers_reads` is set: the backend returns reads without 
 later. `ClientMemory` disconnects clients that use too much memory. A client that reads nothing for too long is
 disconnected.
 
-Fairness. A connection runs requests for at most `_TURN_NS` before others get their turn.
+Fairness. A connection runs requests for at most `_TURN_NS` before others get their turn, and for less once the
+time of all connections together is used up (`overload.py`).
 
 A turn is the processing of one received chunk; all replies of a turn are sent in one write.
 """
@@ -37,6 +38,9 @@ _COUNTED_BYTES: Final = 16 * 1024
 # Deferred reads to resend at a time: if the first replies fill the connection, the rest are deferred again.
 _DEFERRED_STEP_COUNT: Final = 16
 _TURN_NS: Final = milliseconds(2)
+_SHORT_TURN_NS: Final = 100_000
+# A chunk of this size takes at most about one short turn.
+_SHORT_CHUNK_BYTES: Final = 1024
 
 
 def _raise(cause: Exception) -> None:
@@ -97,7 +101,7 @@ class Connection(asyncio.Protocol):
             request_bytes_max=config.request_bytes_max,
             allows_long=server.allows_long_values,
         )
-        self.pipeline = Pipeline(config.pipeline_count_max, server.timings.pace)
+        self.pipeline = Pipeline(config.pipeline_count_max, server.timings.pace, server.window)
         self.output = Output(server)
         # State that only some connections need, such as transactions and subscriptions; created on first use.
         self.session: Session | None = None
@@ -187,7 +191,9 @@ class Connection(asyncio.Protocol):
         self._input_bytes += size_bytes
         self.last_received_ns = self._turn_began_ns = server.clock.now()
         self._in_turn = True
-        requests = self.parser.take_whole(data)
+        requests = None
+        if size_bytes <= _SHORT_CHUNK_BYTES or not server.round.is_over():
+            requests = self.parser.take_whole(data)
         if requests is None:
             self.parser.append(data)
             self._is_unread = True
@@ -237,6 +243,8 @@ class Connection(asyncio.Protocol):
         pipeline = self.pipeline
         assert pipeline.count > 0, "a reply belongs to a request"
         pipeline.count -= 1
+        if pipeline.is_in_window:
+            pipeline.is_in_window = self.server.window.give_back(pipeline)
         if pipeline.hooks or self.defers_reads:
             self._complete_in_order(reply)
         elif reply is OK:
@@ -345,7 +353,8 @@ class Connection(asyncio.Protocol):
 
     def has_used_turn(self) -> bool:
         """Return whether this connection has used up its turn; it then continues in the next event loop iteration."""
-        if self.server.clock.now() - self._turn_began_ns < _TURN_NS:
+        used_ns = self.server.clock.now() - self._turn_began_ns
+        if used_ns < _SHORT_TURN_NS or (not self.server.round.is_over() and used_ns < _TURN_NS):
             return False
         self.server.flush_soon(self)
         return True

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, TypeAlias, cast
 
+from quorate.doors.resp.overload import Window
 from quorate.doors.resp.table import NO_REPLY, NoReply
 from quorate.doors.resp.wire import DoorReply
 from quorate.replication import Pace
@@ -14,6 +15,8 @@ Hook: TypeAlias = Callable[[Reply], DoorReply | NoReply]
 
 # Reads in flight per connection. Reads after writes and in leaderless keyspaces cannot be deferred.
 _READ_COUNT_MAX: Final = 128
+# Requests in flight that need no place in the window.
+_FREE_COUNT: Final = 2
 
 
 class Pipeline:
@@ -28,14 +31,16 @@ class Pipeline:
         "_pace",
         "_read_count_max",
         "_returned_count",
+        "_window",
         "count",
         "deferred",
         "hooks",
+        "is_in_window",
         "is_write",
         "issued_count",
     )
 
-    def __init__(self, count_max: int, pace: Pace) -> None:
+    def __init__(self, count_max: int, pace: Pace, window: Window) -> None:
         # Requests in flight / whether they are writes, possibly with reads among them.
         self.count = 0
         self.is_write = False
@@ -43,6 +48,9 @@ class Pipeline:
         self.issued_count = 0
         self._count_max = count_max
         self._pace = pace
+        self._window = window
+        # Whether the window must be told of the next reply.
+        self.is_in_window = False
         self._read_count_max = min(_READ_COUNT_MAX, count_max)
         # (number of a request, hook for its reply, None), or (number, None, reply to send before that request's reply).
         self.hooks: deque[tuple[int, Hook | None, DoorReply]] | None = None
@@ -66,6 +74,10 @@ class Pipeline:
                 return False
         elif count >= self._read_count_max:
             return False
+        if count >= _FREE_COUNT:
+            self.is_in_window = True
+            if not self._window.take(self):
+                return False
         if hook is not None:
             self._add(hook, None)
         self.issued_count += 1

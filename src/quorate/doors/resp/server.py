@@ -151,6 +151,7 @@ class RespServer(SharedState[Connection]):
             "clients_not_reading": len(self.blocked),
             "clients_blocked": self.blocking.count,
             "clients_refused_total": self.refused_count,
+            "pipeline_waits_total": self.window.wait_count,
             "clients_closed_not_reading_total": self.overrun_count,
             "clients_closed_client_memory_total": memory.client_limit_count,
             "clients_closed_node_memory_total": memory.node_limit_count,

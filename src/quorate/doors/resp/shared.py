@@ -10,6 +10,7 @@ from quorate.doors.resp.blocking import Blocking
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.memory import ClientMemory, Holder
 from quorate.doors.resp.notifications import Notifications
+from quorate.doors.resp.overload import Round, Window
 from quorate.doors.resp.parser import Request
 from quorate.doors.resp.pubsub import PubSub
 from quorate.doors.resp.sentinel import Sentinel
@@ -59,6 +60,8 @@ class SharedState(Generic[C]):
         self.announced_address: Callable[[], str] = lambda: ""
         self.watches = Watches(backend)
         self.timings = timings or Timings(env.clock)
+        self.round = Round(env.clock)
+        self.window = Window(env.clock, lambda: self.timings.histograms["turn", ""].sum_ns)
         self.tracer: Tracer | None = None
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
