@@ -137,3 +137,40 @@ UPDATE a SET g = 0 WHERE id IN (SELECT id FROM a ORDER BY random() LIMIT 2 FOR U
 UPDATE a SET (g, n) = (SELECT nextval('s'), a.id) RETURNING g, n
 SELECT nextval('s') FROM a ORDER BY random() LIMIT 1 FOR UPDATE
 SELECT random() < 2, clock_timestamp() IS NULL FROM a ORDER BY 1 LIMIT 1 FOR UPDATE
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT 1 FROM c, b LIMIT 1
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT 1 FROM b, c LIMIT 1
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c JOIN b USING (id) LIMIT 1
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c LEFT JOIN b USING (id) LIMIT 3
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM b, c LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM b LEFT JOIN c ON c.id > b.id LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c FULL JOIN b USING (id) LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c, (SELECT id FROM a UNION ALL SELECT id FROM b) AS u LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT count(*) FROM b LEFT JOIN c ON c.id > b.id LIMIT 1
+WITH c AS (SELECT id, nextval('s') FROM a), d AS (SELECT * FROM c) SELECT * FROM d LIMIT 2
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT id FROM c UNION ALL SELECT 9 LIMIT 2
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT EXISTS (SELECT 1 FROM c)
+WITH c AS (SELECT nextval('s') AS x) SELECT greatest((SELECT x FROM c), NULL)
+WITH c AS (SELECT nextval('s') AS x) SELECT y, y FROM (SELECT (SELECT x FROM c) AS y) AS q
+SELECT * FROM (SELECT g, rank() OVER (PARTITION BY g ORDER BY id), nextval('s') FROM a) AS q WHERE g = 2
+SELECT g, sum FROM (SELECT g, sum(id) OVER w, nextval('s') FROM a WINDOW w AS (PARTITION BY g)) AS q WHERE g = 2
+SELECT id, sum FROM (SELECT id, sum(id) OVER (PARTITION BY g), nextval('s') FROM a) AS q WHERE id = 2
+SELECT g, sum FROM (SELECT g, rank() OVER (PARTITION BY g), sum(id) OVER (), nextval('s') FROM a) AS q WHERE g = 2
+SELECT * FROM (SELECT DISTINCT ON (g) g, id, nextval('s') FROM a ORDER BY g, id) AS q WHERE g = 2
+SELECT id FROM (SELECT DISTINCT ON (1) g, id, nextval('s') FROM a ORDER BY g, id) AS q WHERE id = 4
+SELECT * FROM b LEFT JOIN numbered AS q ON q.id = b.id AND q.id > 1
+SELECT * FROM b LEFT JOIN numbered AS q ON q.id = b.id WHERE q.id IN (2, 3)
+SELECT * FROM b LEFT JOIN numbered AS q ON q.id = b.id WHERE q.id IS NULL
+SELECT * FROM b LEFT JOIN numbered AS q ON q.id = b.id WHERE coalesce(q.id, 2) = 2
+SELECT * FROM b LEFT JOIN numbered AS q USING (id) WHERE id = 2
+SELECT * FROM b JOIN numbered AS q ON q.id = b.id WHERE b.id = 2
+SELECT * FROM b RIGHT JOIN numbered AS q ON q.id = b.id AND q.id = 2
+SELECT * FROM b RIGHT JOIN numbered AS q ON q.id = b.id AND q.id = 2 WHERE w > 0
+SELECT * FROM b FULL JOIN numbered AS q ON q.id = b.id AND q.id = 2
+SELECT * FROM b FULL JOIN numbered AS q ON q.id = b.id WHERE q.id > 3
+SELECT id FROM a WHERE id > 9 INTERSECT SELECT nextval('s') FROM b
+SELECT id FROM a WHERE id > 9 EXCEPT SELECT nextval('s') FROM b
+SELECT g FROM a EXCEPT SELECT nextval('s') + 1 FROM b
+SELECT g FROM a INTERSECT SELECT nullif(nextval('s'), 1) FROM b INTERSECT SELECT g FROM a ORDER BY 1
+SELECT * FROM numbered, (SELECT id FROM a UNION ALL SELECT id FROM b) AS u LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM b LEFT JOIN (SELECT c.* FROM c, b) AS q ON q.id > b.id LIMIT 100
+WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c JOIN b ON b.id = c.id OR b.id = c.nextval + 1 LIMIT 100

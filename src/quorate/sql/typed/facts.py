@@ -92,6 +92,10 @@ class Facts:
         """Return the role of a node itself."""
         return self._marks.get(id(node), (node, _UNMARKED))[1]
 
+    def is_compiled(self, term: nodes.Term) -> bool:
+        """Return whether a term has a `value`. A row or a range has none of its own."""
+        return id(term) in self._values
+
     def value(self, term: nodes.Term) -> Value:
         """Return what a term was last compiled to."""
         return self._values[id(term)][1]

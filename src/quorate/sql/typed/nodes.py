@@ -258,6 +258,13 @@ def fields_of(term: Term) -> list[Term]:
     return term.operands if isinstance(term, Operation) and term.name == "row" else [term]
 
 
+def items_of(origin: FromItem | Join | None) -> list[FromItem]:
+    """Return the sources of FROM."""
+    if isinstance(origin, Join):
+        return items_of(origin.left) + items_of(origin.right)
+    return [origin] if origin else []
+
+
 def conjuncts_of(term: Term) -> list[Term]:
     """Return the conditions that must all hold for a term to hold."""
     if isinstance(term, Operation) and (term.name == "and" or (term.name == "or" and len(term.operands) == 1)):

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.restrictions import restrictions_of
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.tree_search import walk
 
@@ -18,16 +19,14 @@ def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Ter
     unit = scope.unit
     if Role.EFFECT not in unit.facts.roles and not unit.has_locking_clause:
         return False
-    required = _required_by(origin)
-    if where is not None:
-        required += nodes.conjuncts_of(where)
     is_changed = False
     for source in scope.sources:
         query = unit.subqueries.get(id(source.item))
-        if query is None or source.is_optional or not _acts_on_each_row(query, scope):
+        if query is None or not _acts_on_each_row(query, scope):
             continue
+        assert origin and source.item, "a subquery is an item of FROM"
         conditions = []
-        for condition in required:
+        for condition in restrictions_of(source.item, origin, where, scope):
             columns = unit.facts.find(condition, Role.COLUMN)
             used = {own.source for one in columns for own in unit.facts.mark(one).origins}
             has_subquery = any(isinstance(one, nodes.Subquery) for one in walk(condition))
@@ -47,16 +46,6 @@ def _acts_on_each_row(query: nodes.Query, scope: Scope) -> bool:
     return scope.unit.has_locking_clause and any(one.locking or one.order for one in queries)
 
 
-def _required_by(origin: nodes.FromItem | nodes.Join | None) -> list[nodes.Term]:
-    """Return the conditions of the inner joins."""
-    if not isinstance(origin, nodes.Join):
-        return []
-    conditions = _required_by(origin.left) + _required_by(origin.right)
-    if origin.kind == "inner" and origin.condition is not None:
-        conditions += nodes.conjuncts_of(origin.condition)
-    return conditions
-
-
 def _narrowed(query: nodes.Query, conditions: list[nodes.Term], scope: Scope) -> nodes.Query:
     body = query.body
     if query.limit or query.offset or isinstance(body, nodes.ValueRows):
@@ -66,8 +55,6 @@ def _narrowed(query: nodes.Query, conditions: list[nodes.Term], scope: Scope) ->
             return query
         return replace(query, body=replace(body, parts=[_narrowed(one, conditions, scope) for one in body.parts]))
     facts = scope.unit.facts
-    if body.distinct_on or facts.has([body.items, query.order], Role.WINDOW):
-        return query
     moved = [inner for one in conditions if (inner := _inside(one, body, scope))]
     if not moved:
         return query
@@ -94,5 +81,9 @@ def _inside(condition: nodes.Term, select: nodes.Select, scope: Scope) -> nodes.
         is_alike = (output.value.type, output.value.collation) == (seen.type, seen.collation)
         if not is_alike or facts.has(output.term, Role.VOLATILE | Role.SET):
             return None
+        # Only whole partitions can be left out without changing the other rows.
+        for keys in scope.unit.partitions[id(select)]:
+            if not any(facts.is_same(output.term, key) for key in keys):
+                return None
         copies[id(column)] = deepcopy(output.term)
     return deepcopy(condition, copies)

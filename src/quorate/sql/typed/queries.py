@@ -1,17 +1,19 @@
 """Compiles queries."""
 
+import itertools
 from collections.abc import Callable
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.facts import Role
+from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.operands import Value, unified
-from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope
+from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope, Unit
 from quorate.sql.typed.selects import compile_outputs, compile_select
 from quorate.sql.typed.sorting import compile_key, sorted_rows
 from quorate.sql.typed.sources import with_names
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
 from quorate.sql.typed.tree_search import walk
+from quorate.sql.typed.volatility import may_be_copied
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
 
@@ -80,7 +82,8 @@ def compile_common(
             texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
         elif is_recursive:  # it may be endless
             texts.append(f"{alias} AS ({rows.text()})")
-        elif query is not None and _is_read_once(table, query):  # so only the rows that are read are computed
+        elif query is not None and _is_read_once(table, query, scope.unit):  # only the rows that are read are computed
+            scope.unit.facts.note_mark(_uses_of(table, query)[0], Mark(rows.volatility))
             texts.append(f"{alias} AS ({rows.subquery()})")
         else:
             texts.append(f"{alias} AS MATERIALIZED ({rows.text()})")
@@ -92,14 +95,32 @@ def _uses_of(table: nodes.CommonTable, query: nodes.Query) -> list[nodes.FromIte
     return [one for one in items if isinstance(one.origin, str) and folded(one.origin) == folded(table.name)]
 
 
-def _is_read_once(table: nodes.CommonTable, query: nodes.Query) -> bool:
-    """Return whether the only use of a table is as the only source of a query, perhaps through subqueries."""
+def _is_read_once(table: nodes.CommonTable, query: nodes.Query, unit: Unit) -> bool:
+    """Return whether a table has one use, in which SQLite passes over its rows once."""
     uses = _uses_of(table, query)
-    while isinstance(query.body, nodes.Select) and isinstance(item := query.body.origin, nodes.FromItem):
-        if not isinstance(item.origin, nodes.Query):
-            return len(uses) == 1 and item is uses[0]
-        query = item.origin
-    return False
+    if len(uses) != 1:
+        return False
+    later = itertools.takewhile(lambda one: one is not table, reversed(query.common))
+    readers = [query, *(one.query for one in later if _uses_of(table, one.query) and _is_read_once(one, query, unit))]
+    is_limited = any(isinstance(one, nodes.Query) and one.limit for one in walk(query, lambda node: node is table))
+    passes_joins = is_limited and not may_be_copied(table.query, unit)
+    return any(_streams(one, uses[0], passes_joins=passes_joins) for one in readers)
+
+
+def _streams(query: nodes.Query, item: nodes.FromItem, *, passes_joins: bool) -> bool:
+    """Return whether an item is a source of a query, perhaps through subqueries that run once."""
+    body = query.body
+    inner = []
+    if isinstance(body, nodes.Compound) and body.operator == "union all":
+        inner = body.parts
+    elif isinstance(body, nodes.Select) and body.origin is None:
+        inner = [term.query for term, _ in body.items if isinstance(term, nodes.Subquery)]
+    elif isinstance(body, nodes.Select) and (passes_joins or isinstance(body.origin, nodes.FromItem)):
+        sources = nodes.items_of(body.origin)
+        if any(one is item for one in sources):
+            return True
+        inner = [one.origin for one in sources if isinstance(one.origin, nodes.Query)]
+    return any(_streams(one, item, passes_joins=passes_joins) for one in inner)
 
 
 def compile_items(items: nodes.Items, scope: Scope) -> list[Value]:
@@ -156,8 +177,19 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
         one._replace(columns=columns)
         for one, columns in zip(parts, _by_column([one.columns for one in parts], operator), strict=True)
     )
+    if operator in ("INTERSECT", "EXCEPT") and scope.unit.facts.has(compound, Role.EFFECT):
+        return _from_all_rows(operator, [first, *others])
     for start in range(0, len(others), _PART_COUNT_MAX):  # SQLite takes 500
         first = first.wrapped() if start else first
         after = first.after + "".join(f" {operator} {one.text()}" for one in others[start : start + _PART_COUNT_MAX])
         first = Rows(first.columns, first.before, after, is_plain=False, is_part=False)
     return first
+
+
+def _from_all_rows(operator: str, parts: list[Rows]) -> Rows:
+    """Compute INTERSECT or EXCEPT by grouping. SQLite's operators skip a part if those before it have no rows."""
+    tagged = " UNION ALL ".join(f"SELECT *, {at} AS _part FROM ({one.text()})" for at, one in enumerate(parts))
+    columns = parts[0].wrapped().columns
+    keys = ", ".join(one.collated for one in columns)
+    test = f"count(DISTINCT _part) = {len(parts)}" if operator == "INTERSECT" else "max(_part) = 0"
+    return Rows(columns, after=f" FROM ({tagged}) GROUP BY {keys} HAVING {test}")

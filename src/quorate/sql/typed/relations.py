@@ -71,6 +71,12 @@ class Relation(NamedTuple):
     query: str = ""
     # The names of its exclusion constraints that are not deferrable.
     exclusions: tuple[str, ...] = ()
+    # The folded columns of each primary key or unique constraint.
+    unique_keys: tuple[frozenset[str], ...] = ()
+    # See `computed_columns`.
+    computed_in_indexes: frozenset[str] = frozenset()
+    # The statement that SQLite has stored for it.
+    definition: str = ""
 
     def relation(self, _name: str, /) -> None:
         """See `Relations`. The expressions in its own definition see no other table."""

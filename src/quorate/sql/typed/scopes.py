@@ -112,6 +112,8 @@ class Unit:
     # The query of each subquery or expanded view in FROM, and the columns of each SELECT, by the ids of their nodes.
     subqueries: dict[int, nodes.Query] = field(default_factory=dict)
     outputs: dict[int, list[Output]] = field(default_factory=dict)
+    # The keys of DISTINCT ON and those of each PARTITION BY, for each SELECT.
+    partitions: dict[int, list[list[nodes.Term]]] = field(default_factory=dict)
     facts: Facts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -159,6 +161,8 @@ class Scope:
     # Those of them that stand for a stored table.
     copies: tuple[str, ...] = ()
     windows: dict[str, nodes.Window] = field(default_factory=dict)
+    # The comparisons that USING stands for, by the id of each join.
+    using: dict[int, list[nodes.Term]] = field(default_factory=dict)
     has_aggregate: bool = False
     has_window: bool = False
     # The calls that return sets, with their aliases in FROM. None where no such call may be.
@@ -167,6 +171,7 @@ class Scope:
     lends_results: bool = False
     # Whether the volatile subqueries in its FROM are computed whole and kept, and not row by row as they are read.
     keeps_subqueries: bool = True
+    is_joined: bool = False
     # See `row_columns`.
     row_column: str = ""
     uses_row_column: bool = False

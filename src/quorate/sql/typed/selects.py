@@ -5,6 +5,7 @@ from contextlib import closing
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.grouping import check_distinct, check_distinct_on, check_grouped
+from quorate.sql.typed.late_terms import IMMOVABLE, delayed, late_terms
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.pushdown import push_conditions
 from quorate.sql.typed.scopes import ONLY_ROW, UNLIMITED, Output, Rows, Scope
@@ -38,6 +39,7 @@ def compile_select(select: nodes.Select, query: nodes.Query, outer: Scope) -> Ro
         clauses = _Clauses(select, query, outer.inner())
     clauses.check()
     outer.unit.outputs[id(select)] = clauses.outputs
+    outer.unit.partitions[id(select)] = clauses.partitions()
     has_one_row = not (select.origin or select.group) or (clauses.is_grouped and not select.group)
     has_one_row = has_one_row and not clauses.scope.sets
     rows = clauses.in_stages() if clauses.needs_stages() else clauses.at_once()
@@ -60,6 +62,7 @@ class _Clauses:
         scope.unit.has_locking_clause |= bool(query.locking)
         reads_all = not (query.limit or scope.unit.has_locking_clause)
         scope.keeps_subqueries = reads_all and isinstance(select.origin, nodes.Join)
+        scope.is_joined = isinstance(select.origin, nodes.Join)
         self.origin = ""
         if select.origin:
             self.origin = compile_origin(select.origin, scope)
@@ -95,6 +98,17 @@ class _Clauses:
     def _volatile(self, terms: list[nodes.Term]) -> list[nodes.Term]:
         return [one for one in terms if self.facts.has(one, Role.VOLATILE)]
 
+    def partitions(self) -> list[list[nodes.Term]]:
+        """See `Unit`."""
+        found = [_terms(self.distinct)] if self.distinct else []
+        for call in self._own(self.results, Role.WINDOW):
+            window = call.window
+            assert window is not None, "it has the role of a window function"
+            while window.base:
+                window = self.select.windows[window.base]
+            found.append(window.partition)
+        return found
+
     def check(self) -> None:
         """Refuse what PostgreSQL refuses, and SQLite would answer."""
         select = self.select
@@ -117,13 +131,22 @@ class _Clauses:
 
     def at_once(self) -> Rows:
         """Return one SELECT with all clauses."""
-        columns = [one.value for one in self.outputs]
+        columns = [self._column(one) for one in self.outputs]
         after = from_clause(self.origin, self.scope) + self.where + _group_by(self.group) + self.having
         rows = Rows(columns, after=after, is_plain=not any(one.position for one in self.group))
         if self.is_grouped and not (self.group or self.selects_aggregate):
             rows = _as_one_group(self._distinct(rows)).wrapped()
             return rows._replace(columns=rows.columns[:-1])
         return self._sorted(self._distinct(rows), self.order, self.distinct)
+
+    def _column(self, output: Output) -> Value:
+        """SQLite copies the column of a subquery into the conditions around it, and mixes those with WHERE."""
+        is_inner = self.query is not self.scope.unit.tree
+        if is_inner and self.where and not self.is_grouped and not self.scope.has_window:
+            is_movable = not self.facts.has(output.term, IMMOVABLE)
+            if is_movable and any(late_terms(output.term, self.scope)):
+                return delayed(output.value)
+        return output.value
 
     def _distinct(self, rows: Rows) -> Rows:
         if self.select.is_distinct:

@@ -1,17 +1,21 @@
 """Compiles FROM, and adds its tables to a scope."""
 
+import sqlite3
+
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
+from quorate.sql.typed.late_terms import may_have_late_terms
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
+from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_names
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, unified
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.scopes import Rows, Scope
+from quorate.sql.typed.scopes import Rows, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sql.typed.tree_search import walk
-from quorate.sql.typed.volatility import nodes_of_view, volatility_of_view
+from quorate.sql.typed.volatility import may_be_copied, nodes_of_view, relations_below, volatility_of_view
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import INT8, sql_error
 
@@ -76,6 +80,8 @@ def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope, visible: S
     beside.level = scope.level
     rows = beside.rows(unit.subqueries.setdefault(id(item), query))
     unit.facts.note_mark(item, Mark(rows.volatility))
+    if rows.volatility and scope.is_joined and not unit.has_locking_clause and may_be_copied(query, unit):
+        return rows.kept(unit)
     return rows.kept(unit) if scope.keeps_subqueries else rows
 
 
@@ -105,8 +111,7 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
             return text, source
     relation, text = stored_table(item, scope)
     if relation.query and (rows := _expanded_view(item, relation, scope)):
-        columns = with_names(rows.columns, [one.name for one in relation.columns.values()])
-        return _derived(f"({rows.subquery()})", columns, alias, scope, is_hidden=is_hidden)
+        return _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
     qualifier = alias
     if is_hidden or _would_capture(item, alias, scope):
         qualifier = scope.unit.new_alias()
@@ -137,7 +142,7 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     """Compile a view as a subquery if its stored text is not enough.
 
     The query around a view decides for which rows its effects happen. And for `count(*) >= ALL (...)`, the release
-    f88801c7 has stored a text that counts the rows of the wrong query.
+    f88801c7 has stored a text that counts the rows of the wrong query. See also `old_views.py` and `late_terms.py`.
     """
     unit = scope.unit
     assert unit.relations is not None, "the view was found there"
@@ -145,13 +150,35 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     unit.facts.note_mark(item, Mark(volatility))
     if unit.is_stored:  # a definition has to follow later changes of the view
         return None
-    if Role.EFFECT not in volatility and not any(map(_quantifies_call, nodes_of_view(view, unit.relations))):
+    names = [one.name for one in view.columns.values()]
+    if any(is_misread(one.query, one.definition) for one in relations_below(view, unit.relations)):
+        try:
+            rows = _subquery(item, Parser(view.query).query(), scope, None)
+        except sqlite3.ProgrammingError as cause:
+            raise outdated_view(view.name) from cause
+        if len(rows.columns) != len(names):  # `push_conditions` finds columns by their places
+            del unit.subqueries[id(item)]
+        return with_stored_names(rows, view.name, names)
+    all_nodes = list(nodes_of_view(view, unit.relations))
+    needs_source = Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
+    if not needs_source and not (may_have_late_terms(all_nodes) and _is_as_stored(view, unit)):
         return None
     rows = _subquery(item, Parser(view.query).query(), scope, None)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]
         return None
-    return rows
+    return rows._replace(columns=with_names(rows.columns, names))
+
+
+def _is_as_stored(view: Relation, outer: Unit) -> bool:
+    """Return whether the source of a view still compiles to its text. A new column can change what a name means."""
+    try:
+        query = Parser(view.query).query()
+        unit = Unit(outer.relations, outer.compile_term, outer.compile_query, tree=query, is_stored=True)
+        rows = Scope(unit).rows(query)
+    except (sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError):
+        return False
+    return view.definition.endswith(rows.subquery([one.name for one in rows.columns]))
 
 
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:
@@ -210,7 +237,7 @@ def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
             source.is_optional = True
     left, right = scope.namespaces[-2:]
     _check_names([left, right])
-    conditions, merged = _using(join, left, right)
+    conditions, merged = _using(join, left, right, scope)
     if join.condition:
         sides = Scope(scope.unit, scope.outer, scope.sources[start:], outer_qualifiers=scope.outer_qualifiers)
         sides.namespaces = [left, right]
@@ -230,19 +257,24 @@ def _aliased(join: nodes.Join, joined: Joined) -> JoinAlias:
     return JoinAlias(folded(join.alias), [one._replace(value=own) for one, own in zip(columns, values, strict=True)])
 
 
-def _using(join: nodes.Join, left: Namespace, right: Namespace) -> tuple[list[str], list[Visible]]:
+def _using(join: nodes.Join, left: Namespace, right: Namespace, scope: Scope) -> tuple[list[str], list[Visible]]:
     """Return the conditions of USING or NATURAL, and the merged columns."""
     names = [folded(one) for one in join.using]
     if join.is_natural:
         names = [name for one in left.shown() if right.shown(name := folded(one.value.name))]
     conditions = []
     merged = []
+    scope.using[id(join)] = []
     for name in names:
         sides = [_common_column(left, name, "left"), _common_column(right, name, "right")]
         if names.count(name) > 1:
             raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
         first, second = unified([one.value for one in sides], "USING")
         conditions.append(" = ".join(comparable([first, second], "=")))
+        comparison = nodes.Operation("=", [nodes.Reference("", name) for _ in sides])
+        for reference, side in zip(comparison.operands, sides, strict=True):
+            scope.bind(reference, side, scope)
+        scope.using[id(join)].append(comparison)
         is_only_left_converted = sides[0].value.type != first.type == sides[1].value.type
         if join.kind == "full":
             column = Visible(first.renamed(f"coalesce({first.sql}, {second.sql})"), sides[0].origins + sides[1].origins)

@@ -9,6 +9,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import with_checked_labels
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.late_terms import delayed, late_terms
 from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import Value, coerced, common_name, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
@@ -16,6 +17,7 @@ from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
+from quorate.sqlcore import folded
 from quorate.sqlvalues import BOOL, DYNAMIC, INT8, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
@@ -47,7 +49,7 @@ def compile_filter(term: Term, scope: Scope) -> str:
     text = _indexed_filter(term, scope)
     roles = Role.RANDOM | Role.EFFECT
     if not facts.has_for_each_row(term, roles, scope.level):
-        return text
+        return _with_late_terms(term, scope) or text
     conditions = nodes.conjuncts_of(term)
     stable = [one for one in conditions if not facts.has(one, Role.VOLATILE)]
     volatile = [one for one in conditions if facts.has(one, Role.VOLATILE)]
@@ -56,6 +58,32 @@ def compile_filter(term: Term, scope: Scope) -> str:
     if not all(facts.has(one, Role.COLUMN, scope.level) for one in volatile):
         tests += [f"(typeof({column}) <> '')" for column in scope.row_columns()]
     return _chained("and", [*(_indexed_filter(one, scope) for one in stable), in_turn(tests)])
+
+
+def _with_late_terms(term: Term, scope: Scope) -> str:
+    """Compile a condition again if it has terms that other conditions may protect. Otherwise return the empty text."""
+    facts = scope.unit.facts
+    late = {id(one): delayed(facts.value(one)) for one in late_terms(term, scope)}
+    if not late or _names_one_row(term, scope):
+        return ""
+    facts.replaced.update(late)
+    text = _indexed_filter(term, scope)
+    for key in late:
+        del facts.replaced[key]
+    return text
+
+
+def _names_one_row(term: Term, scope: Scope) -> bool:
+    """Return whether a condition gives a unique key. No other index is read then, and a subquery would slow a write."""
+    if len(scope.sources) != 1 or (table := scope.sources[0].relation) is None:
+        return False
+    given = set()
+    for condition in nodes.conjuncts_of(term):
+        match condition:
+            case Operation("=", [nodes.Reference() as column, value]) if _is_given(value):
+                if scope.unit.facts.is_marked(column, Role.COLUMN, scope.level):
+                    given.add(folded(column.column))
+    return any(key <= given for key in table.unique_keys)
 
 
 def _indexed_filter(term: Term, scope: Scope) -> str:

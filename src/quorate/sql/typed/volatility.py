@@ -3,6 +3,7 @@
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role, volatility_of
@@ -10,7 +11,7 @@ from quorate.sql.typed.operands import Value
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, Relations
-from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope
+from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
 
@@ -26,18 +27,41 @@ def volatility_of_view(view: Relation, relations: Relations) -> Role:
 
 def nodes_of_view(view: Relation, relations: Relations) -> Iterator[object]:
     """Yield the nodes in the source of a view, and in those of the views that it names."""
-    waiting = [view]
-    seen = {folded(view.name)}
-    while waiting:
-        # The compiled text of a view keeps working if only the release that defined it can parse its source.
-        with contextlib.suppress(sqlite3.ProgrammingError, sqlite3.NotSupportedError):
-            for node in walk(Parser(waiting.pop().query).query()):
-                yield node
-                match node:
-                    case nodes.FromItem(str(name)) if folded(name) not in seen:
-                        seen.add(folded(name))
-                        if (inner := relations.relation(folded(name))) and inner.query:
-                            waiting.append(inner)
+    for one in relations_below(view, relations):
+        yield from nodes_of_source(one.query)
+
+
+def relations_below(first: Relation, relations: Relations) -> list[Relation]:
+    """Return a table or view, and all that it reads."""
+    found = [first]
+    seen = {folded(first.name)}
+    for relation in found:
+        for node in nodes_of_source(relation.query):
+            match node:
+                case nodes.FromItem(str(name)) if folded(name) not in seen:
+                    seen.add(folded(name))
+                    if inner := relations.relation(folded(name)):
+                        found.append(inner)
+    return found
+
+
+@lru_cache(256)
+def nodes_of_source(query: str) -> tuple[object, ...]:
+    """Return the nodes in the source of one view."""
+    # The compiled text of a view keeps working if only the release that defined it can parse its source.
+    with contextlib.suppress(sqlite3.ProgrammingError, sqlite3.NotSupportedError):
+        return tuple(walk(Parser(query).query())) if query else ()
+    return ()
+
+
+def may_be_copied(query: nodes.Query, unit: Unit) -> bool:
+    """Return whether a joined query could meet UNION ALL. SQLite then repeats it in each part of that union."""
+    others = list(walk(unit.tree, lambda node: node is query))
+    names = [folded(one.origin) for one in others if isinstance(one, nodes.FromItem) and isinstance(one.origin, str)]
+    for name in names:
+        if unit.relations and (view := unit.relations.relation(name)):
+            others += nodes_of_view(view, unit.relations)
+    return any(isinstance(one, nodes.Compound) and one.operator == "union all" for one in others)
 
 
 def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:

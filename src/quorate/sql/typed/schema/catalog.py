@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 import apsw
 from msgspec.structs import replace
 
+from quorate.sql.typed.late_terms import computed_columns
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import old_type, relation_of
 from quorate.sql.typed.schema.index_texts import (
@@ -141,6 +142,13 @@ class Catalog:
                 exclusions=tuple(
                     one.name for one in table.constraints if one.kind == "exclude" and not one.is_deferrable
                 ),
+                computed_in_indexes=computed_columns(
+                    text
+                    for one in table.all_indexes
+                    for text in (one.condition, *(part.expression for part in one.parts))
+                ),
+                definition=self.by_name[folded(name)].sql,
+                unique_keys=tuple(frozenset(map(folded, one.columns)) for one in keys),
                 key=tuple(map(folded, table.primary_key)),
                 is_typed=table.is_typed,
                 query=table.query if table.is_typed else "",

@@ -10,6 +10,7 @@ import apsw
 from msgspec.structs import replace
 
 from quorate.sql.typed.compiler import Compiled, compile_statement
+from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.columns import relation_of
@@ -61,6 +62,8 @@ def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
 
 def _view_text(editor: Editor, view: TableDefinition) -> str:
     text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns))
+    if has_nested_using(view.query):
+        text = f"{NESTED_JOINS} {text}"
     return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
 
 
@@ -204,6 +207,10 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
             raise unsupported(
                 f'this change of a column that the {entry.kind} "{entry.name}" uses', str(cause)
             ) from None
+        if entry.kind == "view" and is_misread(old.query, entry.sql):
+            names = [one.name for one in _compiled(editor, old.query).columns]
+            if not are_in_place([one.name for one in old.columns], names):
+                raise outdated_view(entry.name)
         if "*" in Tokens(old.query, TYPED_SOURCE).words and _read_names(text) != _read_names(entry.sql):
             raise unsupported(
                 f'this change of a column that the {entry.kind} "{entry.name}" uses', "its * has other columns now"

@@ -1,0 +1,75 @@
+"""Views and indexes that the release f88801c7 has compiled give today's answers."""
+
+import contextlib
+import sqlite3
+
+import pytest
+
+import quorate.sql
+import quorate.sync
+from tests.releases.trees import FOURTH, run_python, source_tree
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+PROGRAM = """
+import sys, quorate.sql, quorate.sync
+with quorate.sync.open(sys.argv[1]) as db:
+    quorate.sql.open(db, "app", autocommit=True).executescript(sys.argv[2])
+    quorate.sql.open(db, "app", dialect="postgresql", autocommit=True).executescript(sys.argv[3])
+"""
+UNTYPED = """
+CREATE TABLE u (id integer, j JSON, amount NUMERIC(10, 2));
+INSERT INTO u VALUES (1, '{"k": "a", "n": 1}', 2.675), (2, '{"k": {"b": 1, "a": 1e-07}, "n": 2}', 1);
+"""
+TYPED = """
+CREATE TABLE a (x int, id int); CREATE TABLE b (id int, y int); CREATE TABLE c (z int); CREATE TABLE d (id int, w int);
+INSERT INTO a VALUES (10, 1); INSERT INTO b VALUES (1, 20); INSERT INTO c VALUES (30); INSERT INTO d VALUES (2, 40);
+CREATE VIEW plain AS SELECT * FROM a JOIN b USING (id);
+CREATE VIEW moved AS SELECT * FROM c, a JOIN b USING (id);
+CREATE VIEW around AS SELECT * FROM moved;
+CREATE VIEW named (p, q, r, s) AS SELECT * FROM c, a NATURAL JOIN b;
+CREATE VIEW lost AS SELECT * FROM a JOIN b USING (id), d;
+CREATE TABLE grows (v int); INSERT INTO grows VALUES (50);
+CREATE VIEW grown AS SELECT * FROM grows, a JOIN b USING (id);
+ALTER TABLE grows ADD later int;
+"""
+
+
+@pytest.fixture(scope="module")
+def sql(tmp_path_factory):
+    path = str(tmp_path_factory.mktemp("old") / "store")
+    run_python(source_tree(FOURTH), "-c", PROGRAM, path, UNTYPED, TYPED)
+    with (
+        quorate.sync.open(path) as db,
+        contextlib.closing(quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)) as opened,
+    ):
+        yield opened
+
+
+@pytest.mark.parametrize(
+    ("view", "row"),
+    [
+        ("plain", {"id": 1, "x": 10, "y": 20}),
+        ("moved", {"z": 30, "id": 1, "x": 10, "y": 20}),
+        ("around", {"z": 30, "id": 1, "x": 10, "y": 20}),
+        ("named", {"p": 30, "q": 1, "r": 10, "s": 20}),
+        ("grown", {"v": 50, "id": 1, "x": 10, "y": 20}),
+    ],
+)
+def test_using_in_an_old_view_applies_to_its_own_join(sql, view, row):
+    cursor = sql.execute(f"SELECT * FROM {view}")
+    assert [one[0] for one in cursor.description] == list(row)
+    assert cursor.fetchall() == [tuple(row.values())]
+
+
+def test_an_old_view_that_has_lost_a_column_must_be_created_again(sql):
+    with pytest.raises(sqlite3.NotSupportedError, match="create it again"):
+        sql.execute("SELECT * FROM lost")
+    sql.execute("DROP VIEW lost; CREATE VIEW lost (id, x, y, other) AS SELECT * FROM a JOIN b USING (id), d")
+    sql.execute("ALTER TABLE d ADD x2 int")
+    assert sql.execute("SELECT * FROM lost").fetchall() == [(1, 10, 20, 2, 40)]
+
+
+def test_a_migration_does_not_give_the_names_of_an_old_view_to_other_columns(sql):
+    with pytest.raises(sqlite3.NotSupportedError, match="create it again"):
+        sql.execute("ALTER TABLE c ALTER z TYPE bigint")
