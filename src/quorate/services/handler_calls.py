@@ -8,11 +8,16 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import logging
 import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
+
+from quorate.services import held_functions
+
+log = logging.getLogger("quorate.workers")
 
 T = TypeVar("T")
 
@@ -43,6 +48,8 @@ def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None
     """Return a handler, or its `caller`, in which Django's blocks can commit with the acknowledgement."""
     plain = caller or function
     layers = list(_layers_of(function))
+    if _TRANSACTION in sys.modules and not inspect.iscoroutinefunction(function):
+        layers += _hidden_layers(layers[-1])
     blocks: dict[Any, list[str]] = {}
     for count, layer in enumerate(layers, 1):
         for block in _blocks_of(layer):
@@ -89,6 +96,22 @@ def _layers_of(layer: Any) -> Iterator[Any]:
         else:
             yield layer
             return
+
+
+def _hidden_layers(last: Any) -> list[Any]:
+    """Return the layers below a decorator without `wraps`, if `atomic` is among them. Warn if that is uncertain."""
+    paths = list(held_functions.paths_from(last, lambda held: bool(_blocks_of(held)), {id(last)}))
+    if len(paths) == 1 and not any(map(held_functions.has_own_name, paths[0])):
+        *above, function = paths[0]
+        return [*above, *_layers_of(function)]
+    for path in paths:
+        _warn_of_own_commit(path[-1].__qualname__)
+    return []
+
+
+@functools.cache
+def _warn_of_own_commit(name: str) -> None:
+    log.warning("`atomic` on %s may commit before its handler, and be repeated; use quorate.django.exactly_once", name)
 
 
 def _is_atomic_alone(layer: Any) -> bool:

@@ -30,6 +30,27 @@ def without_wraps(function):
     return lambda job: function(job)
 
 
+class Decorator:
+    def __init__(self, function):
+        self.function = function
+
+    def __call__(self, job):
+        return self.function(job)
+
+
+@without_wraps
+@Decorator
+@without_wraps
+@transaction.atomic
+def deeply_hidden(job):
+    write(job)
+
+
+@transaction.atomic
+def helper(job):
+    write(job)
+
+
 class Handlers:
     declared = exactly_once(write)
     declared_indirectly = method_decorator(exactly_once)(write)
@@ -44,6 +65,8 @@ ONCE = {
     "object": Handlers(),
     "partial": functools.partial(Handlers().bare, 1),
     "hidden": without_wraps(exactly_once(using="default")(write)),
+    "hidden atomic": without_wraps(transaction.atomic(write)),
+    "deeply hidden atomic": deeply_hidden,
     "nested": exactly_once(exactly_once(write)),
     "below atomic": transaction.atomic(exactly_once(write)),
 }
@@ -99,6 +122,16 @@ class ExactlyOnce(TransactionTestCase):
     def test_a_handler_whose_first_acknowledgement_fails_writes_once_in_each_form(self):
         assert self.row_count_after(write) == 2
         self.assertEqual({name: self.row_count_after(one) for name, one in ONCE.items()}, dict.fromkeys(ONCE, 1))
+
+    def test_a_helper_commits_alone_and_with_a_warning_if_it_could_be_the_handler(self):
+        @transaction.atomic
+        def local(job):
+            write(job)
+
+        assert self.row_count_after(lambda job: [local(job)]) == 2
+        with self.assertLogs("quorate.workers", "WARNING") as logs:
+            assert self.row_count_after(without_wraps(helper)) == 2
+        assert "`atomic` on helper" in logs.output[0]
 
     def test_a_lock_around_the_function_protects_its_rows(self):
         results = [count_alone.enqueue() for _ in range(3)]
