@@ -130,7 +130,7 @@ def test_tokens_end_where_they_end_in_postgresql(sql, postgresql, expression):
     [
         *["VACUUM", "VACUUM ANALYZE", "VACUUM ANALYZE notes", "VACUUM FULL notes", 'VACUUM "notes"'],
         *["VACUUM (ANALYZE, VERBOSE off) public.notes (id), notes", "ANALYZE VERBOSE notes (body)", "ANALYSE"],
-        *["VACUUM ANALYZE missing", "DELETE FROM notes; VACUUM notes; SELECT 1", "BEGIN; VACUUM"],
+        *["VACUUM ANALYZE missing", "BEGIN; DELETE FROM notes; VACUUM notes; SELECT 1", "BEGIN; VACUUM"],
         "BEGIN; SAVEPOINT a; DELETE FROM notes; ROLLBACK /* /* */ */ TO a; DELETE FROM notes WHERE id = 1; COMMIT",
         "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; DELETE FROM notes",
         "CREATE TABLE gone (a int UNIQUE); DELETE FROM notes; INSERT INTO gone VALUES (1), (1)",

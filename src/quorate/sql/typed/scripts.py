@@ -5,6 +5,8 @@ text commits it, an error rolls it back, and BEGIN turns it into an ordinary tra
 
 Inside a transaction, an error undoes the block. PostgreSQL would refuse to commit that transaction. Ours stays usable,
 and must not commit half of a script.
+
+PostgreSQL refuses VACUUM in a script, but released programs have it. It ends a part, which runs like a whole script.
 """
 
 import contextlib
@@ -72,16 +74,23 @@ class ScriptRun:
 
     def run(self, statements: Sequence[PlainStatement]) -> Outcome:
         """Return the outcome of the last statement."""
-        controls = [_control(one) for one in statements]
         for one in statements:  # a syntax error must stop even what a rollback would not undo
             if one.verb in COMPILED_VERBS:
                 parse(one.text)
         start = 0
-        for place, control in enumerate(controls):
+        for end, one in enumerate(statements[:-1], 1):
+            if one.verb == "vacuum":
+                self._run_part(statements[start:end])
+                start = end
+        return self._run_part(statements[start:])
+
+    def _run_part(self, statements: Sequence[PlainStatement]) -> Outcome:
+        start = 0
+        for place, control in enumerate(map(_control, statements)):
             if control in ("begin", "commit", "rollback"):
                 self._run_block(statements[start:place], statements[place])
                 start = place + 1
-        # VACUUM and most pragmas cannot be part of a transaction. At the end of a script, they follow its commit.
+        # VACUUM and most pragmas cannot be part of a transaction. At the end of a part, they follow its commit.
         end = len(statements)
         while end > start and _runs_outside(statements[end - 1]):
             end -= 1
