@@ -102,7 +102,49 @@ class LockingRewrite:
         self._common_tables = list(_common_tables(tokens))
         # The opening parentheses of the subqueries that were rewritten with the query around them.
         self._merged: set[int] = set()
+        for place in range(len(tokens)):
+            if tokens[place] == "select" and tokens[place + 1] == "distinct":
+                self._keep_left_joins(place)
         self._visit(0, len(tokens), [])
+
+    def _keep_left_joins(self, select: int) -> None:
+        """Use a column of each subquery that locks, because SQLite drops an unused left join of SELECT DISTINCT."""
+        tokens = self._tokens
+        ends = (")", "union", "intersect", "except", "group", "having", *_AFTER_WHERE)
+        last = tokens.find(ends, select)
+        origin = self._origin(select, last)
+        where = tokens.find(("where",), origin, last)
+        uses = []
+        for place, alias in self._sources(origin + 1, where):
+            if "left" in tokens.words[origin:place] and (column := self._locking_column(place)):
+                qualifier = "" if alias == "(" else f"{quoted(alias)}."
+                uses.append(f"typeof({qualifier}{column}) <> ''")
+        if uses and where < last:
+            tokens.texts[where] += f" {' AND '.join(uses)} AND "
+        elif uses:
+            tokens.texts[last - 1] += f" WHERE {' AND '.join(uses)} "
+
+    def _locking_column(self, place: int) -> str | None:
+        """Return the first column of a subquery or a common table, if that may lock rows."""
+        tokens = self._tokens
+        opening = place
+        if tokens[place] != "(":
+            if (name := self._definition_of(place)) is None:
+                return None
+            if tokens[name + 1] == "(":
+                return quoted(tokens.name(name + 2))
+            opening = tokens.find(("(",), name)
+        end = tokens.closing[opening]
+        if not any(_strength_at(tokens, at) or self._definition_of(at) for at in range(opening, end)):
+            return None
+        query = without_clauses(tokens.text(opening + 1, end))
+        return self._shown_names(tokens.find(("select",), opening + 1, end), end, query)[0]
+
+    def _definition_of(self, place: int) -> int | None:
+        """Return the place at which WITH defines the name at a place."""
+        tokens = self._tokens
+        found = (at for at, scope in self._common_tables if place in scope and tokens.name(at) == tokens.name(place))
+        return None if tokens[place - 1] == "." else max(found, default=None)
 
     def _visit(self, start: int, end: int, inherited: list[_Clause]) -> list[int]:
         """Rewrite the query in a span, if it is one, and those inside it. Return its own targets."""
@@ -235,8 +277,7 @@ class LockingRewrite:
     def _table_at(self, place: int) -> TableFacts | None:
         """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
         name = self._tokens.name(place)
-        is_common = any(name == common and place in scope for common, scope in self._common_tables)
-        if (is_common and self._tokens[place - 1] != ".") or name not in self._schema.entries:
+        if self._definition_of(place) is not None or name not in self._schema.entries:
             return None
         if (stored := self._schema.stored_table(name)) is None:
             raise NotSupportedError(
@@ -281,11 +322,11 @@ class LockingRewrite:
             tokens.texts[limit] = f" {_FENCE}) {locking} {tokens.texts[limit]}"
 
 
-def _common_tables(tokens: Tokens) -> Iterator[tuple[str, range]]:
-    """Yield the name of each common table, and the places at which it hides a stored one."""
+def _common_tables(tokens: Tokens) -> Iterator[tuple[int, range]]:
+    """Yield the place of the name of each common table, and the places at which it hides a stored one."""
     for start in (place for place, word in enumerate(tokens.words) if word == "with"):
         verb = tokens.find(("select", "values", "insert", "replace", "update", "delete"), start)
         scope = range(start, tokens.find((")",), start))
         for place in tokens.level(start, verb):
             if tokens[place] in ("with", "recursive", ","):
-                yield tokens.name(place + 1), scope
+                yield place + 1, scope
