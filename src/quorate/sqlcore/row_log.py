@@ -122,9 +122,9 @@ def removed_parents(table: TableFacts, change: RowChange) -> Iterator[tuple[Fore
                 yield key, values
 
 
-def children_clause(key: ForeignKey) -> str:
+def children_clause(key: ForeignKey, database: str = "main") -> str:
     """Return FROM and WHERE for the rows that refer to the parameters."""
-    return f"FROM main.{quoted(key.child)} WHERE {_equal(key.child_columns, key.parent_columns)}"
+    return f"FROM {database}.{quoted(key.child)} WHERE {_equal(key.child_columns, key.parent_columns)}"
 
 
 def has_orphan(engine: apsw.Connection, table: TableFacts, key: ForeignKey, values: Values) -> bool:

@@ -94,8 +94,9 @@ class TableFacts:
 class Schema:
     """Reads the facts when they are first needed. Any thread may ask, with an engine that shows this schema."""
 
-    def __init__(self, engine: apsw.Connection) -> None:
-        query = "SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM main.sqlite_schema"
+    def __init__(self, engine: apsw.Connection, database: str = "main") -> None:
+        self.database = database
+        query = f"SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {database}.sqlite_schema"
         entries = [SchemaEntry(*row) for row in engine.execute(query)]
         self.triggers = [entry for entry in entries if entry.kind == "trigger"]
         # Tables, views and indexes, by their folded names.
@@ -136,11 +137,11 @@ class Schema:
         return table
 
     def _read_table(self, engine: apsw.Connection, name: str) -> TableFacts:
-        columns = _columns(engine, name)
+        columns = _columns(engine, name, self.database)
         # For a table, this pragma has rows only if there is no rowid.
-        parts = [row for row in pragma_rows(engine, "index_xinfo", name) if row[5]]
+        parts = [row for row in pragma_rows(engine, "index_xinfo", name, self.database) if row[5]]
         primary_key = [columns[row[1]]._replace(collation=folded(row[4])) for row in parts]
-        has_key_index = any(row[3] == "pk" for row in pragma_rows(engine, "index_list", name))
+        has_key_index = any(row[3] == "pk" for row in pragma_rows(engine, "index_list", name, self.database))
         alias = None if has_key_index else next((column for column in columns if column.key_rank), None)
         free_names = [one for one in ROWID_NAMES if all(folded(column.name) != one for column in columns)]
         identity = tuple(quoted(one.name) for one in ([alias] if alias else primary_key)) or tuple(free_names[:1])
@@ -154,7 +155,7 @@ class Schema:
             identity,
             primary_key,
             alias,
-            is_autoincrement=alias is not None and engine.column_metadata("main", name, alias.name)[4],
+            is_autoincrement=alias is not None and engine.column_metadata(self.database, name, alias.name)[4],
             is_loggable=bool(identity)
             and name.isprintable()
             and not name.startswith("sqlite_")
@@ -170,12 +171,14 @@ class Schema:
     def _foreign_keys(self, engine: apsw.Connection, child: str, only_parent: str = "") -> list[ForeignKey]:
         """Leave out those that name a missing table or column. SQLite refuses the statements that they concern."""
         found = []
-        for number, group in groupby(pragma_rows(engine, "foreign_key_list", child), key=lambda row: row[0]):
+        for number, group in groupby(
+            pragma_rows(engine, "foreign_key_list", child, self.database), key=lambda row: row[0]
+        ):
             rows = list(group)
             parent = self.stored_table(rows[0][2])
             if parent is None or only_parent not in ("", parent):
                 continue
-            own, others = _columns(engine, child), _columns(engine, parent)
+            own, others = _columns(engine, child, self.database), _columns(engine, parent, self.database)
             pairs = sorted(
                 (other, column)
                 for _, rank, _, source, target, *_ in rows
@@ -192,15 +195,17 @@ class Schema:
         return found
 
 
-def pragma_rows(engine: apsw.Connection, pragma: str, name: str) -> list[Any]:
+def pragma_rows(engine: apsw.Connection, pragma: str, name: str, database: str = "main") -> list[Any]:
     """Return what a pragma says about a table or an index."""
-    return engine.execute(f"PRAGMA main.{pragma}({quoted(name)})", can_cache=False).fetchall()
+    return engine.execute(f"PRAGMA {database}.{pragma}({quoted(name)})", can_cache=False).fetchall()
 
 
-def _columns(engine: apsw.Connection, table: str) -> list[ColumnFacts]:
+def _columns(engine: apsw.Connection, table: str, database: str) -> list[ColumnFacts]:
     return [
-        ColumnFacts(place, name, folded(declared), folded(engine.column_metadata("main", table, name)[1]), rank, hidden)
-        for place, name, declared, _, _, rank, hidden in pragma_rows(engine, "table_xinfo", table)
+        ColumnFacts(
+            place, name, folded(declared), folded(engine.column_metadata(database, table, name)[1]), rank, hidden
+        )
+        for place, name, declared, _, _, rank, hidden in pragma_rows(engine, "table_xinfo", table, database)
     ]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.concurrent import orphans
+from quorate.sql.concurrent import orphans, watched_changes
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
 from tests.searches import search
@@ -57,9 +57,9 @@ def generated(seed, mode):
     ]
 
 
-def outcomes(sql, texts, level):
+def outcomes(sql, texts, level, schema):
     """Return the errors of a transaction and the rows that it leaves."""
-    sql.execute(f"DROP TABLE IF EXISTS other, soon, late, parents; {SCHEMA}")
+    sql.execute(f"DROP TABLE IF EXISTS other, soon, late, parents; {schema}")
     sql.execute(f"BEGIN ISOLATION LEVEL {level}")
     found = []
     for text in [*texts, "COMMIT"]:
@@ -76,19 +76,22 @@ def outcomes(sql, texts, level):
 def compare(postgresql, mode, seeds):
     # Above read committed, a definition locks the whole database.
     level = "repeatable read" if mode == "whole database" else "read committed"
+    schema = SCHEMA.replace("CREATE", "CREATE TEMP") if mode == "temporary" else SCHEMA
     with quorate.sync.open(":memory:") as db:
         sql = quorate.sql.open(db, "app", dialect="postgresql", isolation_level=None)
         with contextlib.closing(sql):
             for seed in seeds:
                 texts = generated(seed, mode)
-                assert outcomes(sql, texts, level) == outcomes(postgresql, texts, level), f"seed {seed}: {texts}"
+                assert outcomes(sql, texts, level, schema) == outcomes(postgresql, texts, level, schema), (
+                    f"seed {seed}: {texts}"
+                )
 
 
 @pytest.mark.parametrize("first", search(range(20, 120, 10), quick_count=1))
-@pytest.mark.parametrize("mode", ["rows", "migration", "large migration", "whole database"])
+@pytest.mark.parametrize("mode", ["rows", "migration", "large migration", "whole database", "temporary"])
 def test_old_orphans_neither_excuse_nor_fail_a_transaction(postgresql, monkeypatch, mode, first):
     if mode == "large migration":
-        monkeypatch.setattr(orphans, "WATCHED_BYTES_MAX", 0)
+        monkeypatch.setattr(watched_changes, "WATCHED_BYTES_MAX", 0)
     compare(postgresql, mode, range(first, first + 10))
 
 

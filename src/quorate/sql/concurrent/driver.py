@@ -23,11 +23,10 @@ from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kin
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
-from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
 from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
-from quorate.sql.concurrent.unlogged import write_checked
+from quorate.sql.concurrent.unlogged import write_checked, write_each_checked
 from quorate.sql.concurrent.workspace import PinnedSession, Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.databases.errors import aborted, ended, to_sqlite
@@ -406,8 +405,8 @@ class Driver:
         write = partial(self._run_unlogged, statement, text)
         if kind is StatementKind.WRITE and tx is not None:
             return write_checked(tx, text, write, items, is_plain=is_plain)
-        if kind is StatementKind.WRITE and len(items) == 1 and self.space.file.has_library:
-            return Orphans(self.space).checked(partial(write, items), bool)
+        if kind is StatementKind.WRITE and self.space.file.has_library:
+            return write_each_checked(self.space, write, items)
         outcome = write(items)
         if tx is not None and statement.verb == "drop" and self.space.counts_violations:
             tx.needs_full_check = True

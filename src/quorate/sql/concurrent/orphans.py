@@ -6,23 +6,23 @@ saving one unchanged counts as new. Nor does SQLite count what a replay or TRUNC
 
 So each write is followed by a look at the rows that it has changed. An orphan of an immediate key fails the statement.
 One of a deferred key is remembered, and looked at again before the commit. SQLite's count is then cleared. It remains
-in use only for what this module cannot see: temporary and attached tables, and SQLite's own DROP TABLE.
+in use only for what this module cannot see: attached tables, and SQLite's own DROP TABLE.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from sys import getsizeof
-from typing import Final, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import apsw
 
-from quorate.sql.concurrent.workspace import ROW_BYTES, Workspace
+from quorate.sql.concurrent.watched_changes import WatchedChanges
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import broken_foreign_key
 from quorate.sqlcore import (
     ForeignKey,
     RowChange,
     Schema,
-    TableFacts,
     Values,
     added_references,
     children_clause,
@@ -34,9 +34,6 @@ from quorate.sqlcore import (
 
 T = TypeVar("T")
 
-WATCHED_BYTES_MAX: Final = 16 << 20
-"""After a statement with more changes, it is cheaper to search their tables."""
-
 
 class Orphan(NamedTuple):
     """A row that lacked its parent after some statement, with the schema of that time."""
@@ -46,20 +43,21 @@ class Orphan(NamedTuple):
     identity: Values
 
 
-def _query(child: TableFacts, key: ForeignKey) -> str:
+def orphans_query(engine: apsw.Connection, schema: Schema, key: ForeignKey) -> str:
     """Return the query for the identities and the references of all orphans of a key."""
+    child = schema.table(engine, key.child)
     own = [f"child.{quoted(one.name)}" for one in key.child_columns]
     equal = " AND ".join(f"parent.{quoted(a.name)} = +{b}" for a, b in zip(key.parent_columns, own, strict=True))
     conditions = [f"{name} IS NOT NULL" for name in own]
-    conditions.append(f"NOT EXISTS (SELECT 1 FROM main.{quoted(key.parent)} AS parent WHERE {equal})")
+    conditions.append(f"NOT EXISTS (SELECT 1 FROM {schema.database}.{quoted(key.parent)} AS parent WHERE {equal})")
     columns = ", ".join([*child.identity, *(f"CAST({name} AS BLOB)" for name in own)])
-    return f"SELECT {columns} FROM main.{quoted(child.name)} AS child WHERE {' AND '.join(conditions)}"
+    return f"SELECT {columns} FROM {schema.database}.{quoted(child.name)} AS child WHERE {' AND '.join(conditions)}"
 
 
 def _lacks_parent(engine: apsw.Connection, row: Orphan) -> bool:
     child = row.schema.table(engine, row.key.child)
     if (query := child.statements.get((Orphan, row.key))) is None:
-        query = _query(child, row.key) + "".join(f" AND {name} = ?" for name in child.identity)
+        query = orphans_query(engine, row.schema, row.key) + "".join(f" AND {name} = ?" for name in child.identity)
         child.statements[Orphan, row.key] = query
     return bool(engine.execute(query, row.identity).fetchall())
 
@@ -68,27 +66,14 @@ class _Watch:
     """The changes of one run of a statement."""
 
     def __init__(self) -> None:
-        self.changes: list[RowChange] = []
-        # The tables of the changes that are not listed, because they are too large or cannot be read.
-        self.unlisted: dict[str, None] = {}
-        self.change_count = 0
-        self.has_local_changes = False
-        self._size_bytes = 0
+        self.databases: defaultdict[str, WatchedChanges] = defaultdict(WatchedChanges)
+        self.has_attached_changes = False
 
     def record(self, update: apsw.PreUpdate) -> None:
-        self.change_count += 1
-        if update.database_name != "main":
-            self.has_local_changes = True
-        elif self._size_bytes > WATCHED_BYTES_MAX:
-            self.unlisted[update.table_name] = None
+        if update.database_name in ("main", "temp"):
+            self.databases[update.database_name].record(update)
         else:
-            try:
-                change = RowChange(update.table_name, update.rowid, update.old, update.rowid_new, update.new)
-            except (apsw.RangeError, UnicodeDecodeError):
-                self.unlisted[update.table_name] = None
-                return
-            self.changes.append(change)
-            self._size_bytes += ROW_BYTES + sum(map(getsizeof, (change.old or ()) + (change.new or ())))
+            self.has_attached_changes = True
 
 
 class Orphans:
@@ -125,7 +110,7 @@ class Orphans:
                     doubtful[key, new] = None
             for key, values in removed_parents(table, change):
                 columns = ", ".join(schema.table(engine, key.child).identity)
-                for identity in engine.execute(f"SELECT {columns} {children_clause(key)}", values):
+                for identity in engine.execute(f"SELECT {columns} {children_clause(key, schema.database)}", values):
                     doubtful[key, identity] = None
         rows = (Orphan(schema, key, identity) for key, identity in doubtful)
         return [row for row in rows if _lacks_parent(engine, row)]
@@ -146,25 +131,32 @@ class Orphans:
                 if space.may_be_miscounted(error):  # the caller may try again
                     self._undo(count)
                 elif space.engine.in_transaction and space.engine.total_changes() - space.uncounted != count:
-                    self.add_from(space.schema, watch.changes)  # those of earlier items, or before OR FAIL
+                    self._add(self._listed(watch))  # those of earlier items, or before OR FAIL
                 raise
             with self._undone_on_error(count):
-                # One change cannot cancel itself, so here the count saves the search of a whole table.
-                if watch.unlisted and (watch.change_count > 1 or space.counts_violations or self.rows):
+                for database, changes in watch.databases.items():
+                    changes.list_single_change(space.engine, database)
+                if any(changes.unlisted for changes in watch.databases.values()):
                     result, rows = self._by_search(write, result, watch, count)
                 else:
-                    rows = self._left_by(space.schema, watch.changes) if watch.changes else []
+                    rows = self._listed(watch)
                 space.deferrals.check_statement(space.engine)
                 for row in rows:
                     if is_due(row.key):
                         raise broken_foreign_key(row.key)
             self._add(rows)
-            if space.counts_violations and not (was_counting or watch.has_local_changes):
+            if space.counts_violations and not (was_counting or watch.has_attached_changes):
                 space.clear_violation_count()
             return result
         finally:
             if space.engine.in_transaction:
                 space.run("RELEASE checked")
+
+    def _listed(self, watch: _Watch) -> list[Orphan]:
+        rows = []
+        for database, watched in watch.databases.items():
+            rows += self._left_by(self._space.schema_of(database), watched.changes)
+        return rows
 
     def _watched(self, write: Callable[[], T], watch: _Watch) -> T:
         engine = self._space.engine
@@ -190,23 +182,21 @@ class Orphans:
 
     def _by_search(self, write: Callable[[], T], result: T, watch: _Watch, count: int) -> tuple[T, list[Orphan]]:
         """Search whole tables. If they have orphans, only the state before the write tells which ones are old."""
-        engine = self._space.engine
-        schema = self._space.schema
-        names = watch.unlisted | {change.table: None for change in watch.changes}
-        tables = [schema.table(engine, name) for name in names if not name.startswith("sqlite_")]
-        keys = {key: None for table in tables for key in table.references + table.referrers}
+        keys = []
+        for database, watched in watch.databases.items():
+            schema = self._space.schema_of(database)
+            keys += [(schema, key) for key in watched.keys(self._space.engine, schema)]
         if not self._search(keys):
             return result, []
         self._undo(count)
         old = set(self._search(keys))
         result = write()
-        new = [pair for pair in self._search(keys) if pair not in old]
-        return result, [Orphan(schema, key, row[: -len(key.child_columns)]) for key, row in new]
+        new = [found for found in self._search(keys) if found not in old]
+        return result, [Orphan(schema, key, row[: -len(key.child_columns)]) for schema, key, row in new]
 
-    def _search(self, keys: Iterable[ForeignKey]) -> list[tuple[ForeignKey, Values]]:
+    def _search(self, keys: Iterable[tuple[Schema, ForeignKey]]) -> list[tuple[Schema, ForeignKey, Values]]:
         engine = self._space.engine
-        schema = self._space.schema
-        return [(key, row) for key in keys for row in engine.execute(_query(schema.table(engine, key.child), key))]
+        return [(*pair, row) for pair in keys for row in engine.execute(orphans_query(engine, *pair))]
 
     # -- the end --------
 
@@ -215,9 +205,10 @@ class Orphans:
         if not self.rows:
             return
         engine = self._space.engine
-        schema = self._space.schema
+        schemas = {name: self._space.schema_of(name) for name in {row.schema.database for row in self.rows}}
         altered: dict[tuple[Schema, str], None] = {}
         for row in self.rows:
+            schema = schemas[row.schema.database]
             is_same = schema.entries.get(folded(row.key.child)) == row.schema.entries[folded(row.key.child)]
             if not is_same or row.key not in schema.table(engine, row.key.child).references:
                 altered[row.schema, row.key.child] = None
@@ -226,8 +217,10 @@ class Orphans:
         # A table may have been renamed or rebuilt, so its row can be in any table whose definition has changed since.
         # PostgreSQL refuses to alter a table with pending checks.
         for earlier, child in altered:
+            schema = schemas[earlier.database]
             for name, entry in schema.entries.items():
                 if schema.stored_table(name) and (entry.name == child or earlier.entries.get(name) != entry):
-                    for key, _ in self._search(filter(is_due, schema.table(engine, entry.name).references)):
-                        raise broken_foreign_key(key)
+                    for key in filter(is_due, schema.table(engine, entry.name).references):
+                        if self._search([(schema, key)]):
+                            raise broken_foreign_key(key)
         self.rows = [row for row in self.rows if not is_due(row.key)]

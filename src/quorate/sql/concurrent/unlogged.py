@@ -6,9 +6,22 @@ from typing import Any
 
 import apsw
 
+from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.runs import find_foreign_key
 from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.results import Outcome
+
+
+def _together(done: list[Outcome]) -> Outcome:
+    if len(done) == 1:
+        return done[0]
+    return Outcome([row for one in done for row in one.rows], (), sum(one.changed_count for one in done))
+
+
+def write_each_checked(space: Workspace, run: Callable[[Sequence[Any]], Outcome], items: Sequence[Any]) -> Outcome:
+    """Run a statement for some items outside of a transaction, so that each item commits."""
+    return _together([Orphans(space).checked(partial(run, [one]), bool) for one in items])
 
 
 def write_checked(
@@ -23,10 +36,9 @@ def write_checked(
             if is_plain and space.file.has_library and len(items) == 1 and str(error).startswith("FOREIGN KEY"):
                 find_foreign_key(space, error, text, items[0])  # for RESTRICT
             raise
-        if len(items) == 1 and not is_plain:  # only SQLite checks the keys of temporary tables
+        if len(items) == 1 and len(space.engine.db_names()) > 2:  # only SQLite checks the keys of attached tables
             raise
     if len(items) > 1:  # those before the one that fails stay
-        done = [write_checked(tx, text, run, [one], is_plain=is_plain) for one in items]
-        return Outcome([row for one in done for row in one.rows], (), sum(one.changed_count for one in done))
+        return _together([write_checked(tx, text, run, [one], is_plain=is_plain) for one in items])
     with space.without_refusals():
         return tx.orphans.checked(partial(run, items), space.is_immediate)

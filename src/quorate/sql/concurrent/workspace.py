@@ -164,6 +164,7 @@ class Workspace:
         self.has_definitions, self.definition_count = False, 1
         self._planner: tuple[bytes, Planner] | None = None
         self._own_schema: tuple[int, Schema] | None = None
+        self._temporary_schema: tuple[int, Schema] | None = None
 
     @property
     def has_foreign_keys(self) -> bool:
@@ -192,6 +193,14 @@ class Workspace:
         if self._own_schema is None or self._own_schema[0] != self.definition_count:
             self._own_schema = (self.definition_count, Schema(self.engine))
         return self._own_schema[1]
+
+    def schema_of(self, database: str) -> Schema:
+        """Return that of "main" or "temp"."""
+        if database == "main":
+            return self.schema
+        if self._temporary_schema is None or self._temporary_schema[0] != self.definition_count:
+            self._temporary_schema = (self.definition_count, Schema(self.engine, database))
+        return self._temporary_schema[1]
 
     def forget_schema(self) -> None:
         """Note that SQLite may have read or made another schema."""

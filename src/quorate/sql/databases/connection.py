@@ -394,17 +394,22 @@ class Database(Connection):
                 self._outbox.waiting.clear()
 
 
-def _install_functions(driven: weakref.ref[Driver] | None, engine: apsw.Connection, session: Session) -> None:
+def _install_functions(driven: weakref.ref[Driver] | None, file: DatabaseFile) -> None:
+    from quorate.sql.typed.commit_orphans import CommitOrphans
     from quorate.sql.typed.connection_functions import ConnectionFunctions
+
+    session = file.session
 
     def connect() -> Database:
         other = PinnedSession(session.runner, session.store, session.timeout_s, DriverOptions(READ_COMMITTED))
         return Database(other, isolation_level=None, check_same_thread=False)
 
     driver = driven() if driven else None
-    functions = ConnectionFunctions(engine, session, driver, connect)
+    functions = ConnectionFunctions(file.engine, session, driver, connect)
     if driver is not None:
         driver.companion = functions
+    else:
+        file.commit_check = CommitOrphans(file.engine)
 
 
 def _changes_schema(statement: Statement) -> bool:

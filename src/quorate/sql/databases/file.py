@@ -14,7 +14,7 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Protocol
 
 import apsw
 
@@ -57,6 +57,16 @@ class Plain:
         return apsw.SQLITE_IOCAP_SAFE_APPEND | apsw.SQLITE_IOCAP_SEQUENTIAL | apsw.SQLITE_IOCAP_POWERSAFE_OVERWRITE
 
 
+class CommitCheck(Protocol):
+    """A constraint that SQLite does not enforce."""
+
+    def check(self, file: "DatabaseFile", changes: Changes) -> None:
+        """Raise an error if some changes of the file's view must not commit."""
+
+    def clear(self) -> None:
+        """Handle the end of a transaction."""
+
+
 class DatabaseFile(Plain):
     """The main file of one connection."""
 
@@ -74,7 +84,8 @@ class DatabaseFile(Plain):
         self.encodings: set[bytes] = set()
         self.keeps_turn = self.has_library = False
         # Adds the functions that depend on the connection.
-        self.on_library: Callable[[apsw.Connection, Session], None] | None = None
+        self.on_library: Callable[[DatabaseFile], None] | None = None
+        self.commit_check: CommitCheck | None = None
         self.forced: View | None = None
         # While it is a set, it gets the numbers of the blocks that are read, and each lock empties SQLite's cache.
         self.traced: set[int] | None = None
@@ -102,7 +113,7 @@ class DatabaseFile(Plain):
 
             library.install(self.engine)
             if self.on_library is not None:
-                self.on_library(self.engine, self.session)
+                self.on_library(self)
             self.has_library = True
 
     def fail(self, cause: BaseException, code: type[Exception], *, is_commit: bool = False) -> NoReturn:
@@ -159,6 +170,8 @@ class DatabaseFile(Plain):
         if self.level > apsw.SQLITE_LOCK_SHARED:
             self.steps.clear()
             self.reads.clear()
+            if self.commit_check is not None:
+                self.commit_check.clear()
             self._is_committing = False
         if self._changes is not None:
             self._changes = None
@@ -322,6 +335,8 @@ class DatabaseFile(Plain):
         changes, steps = self._changes, self.steps[:]
         self.steps.clear()
         try:
+            if self.commit_check is not None and changes is not None:
+                self.commit_check.check(self, changes)
             self.view = self.session.commit(self.view, changes, steps)
         except BaseException as cause:  # noqa: BLE001  (raised by the connection)
             self._tag = None
