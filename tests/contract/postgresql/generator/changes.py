@@ -86,10 +86,10 @@ def insert(scope, table):
 
 
 @change_form.add(4)
-def upsert(scope, table):
+def upsert(scope, table, keys=("(id)", "(id)", "(code)")):
     dice = scope.dice
     target, _, rows = _target(scope, table)
-    key = dice.choice(["(id)", "(id)", "(code)", f"ON CONSTRAINT {table.name}_pkey"])
+    key = dice.choice([*keys, f"ON CONSTRAINT {table.name}_pkey"])
     if dice.chance(0.2):
         action = words(dice.choice([key, ""]), "DO NOTHING")
     else:
@@ -97,6 +97,23 @@ def upsert(scope, table):
         indexed = scope.seeing(columns_of(table, "excluded")[-2:])  # most indexes are on the last two columns
         action = words(key, "DO UPDATE", _assignments(both, table), where(dice.choice([both, indexed]), 0.8))
     return words("INSERT INTO", target, _new_rows(scope, table, range(1, 8)), "ON CONFLICT", action, _returning(rows))
+
+
+def composite_upsert(scope, table):
+    return upsert(scope, table, ("(id, code)", "(code, id)"))
+
+
+def change_of_pair(scope, table):
+    """Change both columns of a composite key or of a reference to it. One NULL is enough to need no parent."""
+    dice = scope.dice
+    pair = dice.choice(["1, 1", "2, 2", "3, 3", "1, 2", "10, 10", "10, NULL", "NULL, 1"])
+    statements = [
+        f"INSERT INTO {table.name} (id, code, up, n) SELECT x, x, {pair} FROM abs({dice.randint(8, 14)}) x",
+        f"UPDATE {table.name} SET (up, n) = ({pair}) WHERE id = {dice.randint(1, 5)}",
+        f"UPDATE {table.name} SET (id, code) = (-id, -code) WHERE (id, code) >= ({pair})",
+        f"DELETE FROM {table.name} WHERE (id, code) IN (({pair}), (4, 4))",
+    ]
+    return words(dice.choice(statements), optional("RETURNING *"))
 
 
 @change_form.add(4)

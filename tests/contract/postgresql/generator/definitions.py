@@ -51,13 +51,32 @@ def foreign_key(dice, table, *, has_orphans):
     clauses = [f"ALTER TABLE {table.name} ADD CONSTRAINT {table.name}_up FOREIGN KEY (up) REFERENCES {parent}"]
     if dice.chance(0.2):
         clauses.append(optional("(code)"))
+    return words(*clauses, *_key_options(dice, has_orphans=has_orphans))
+
+
+def _key_options(dice, *, has_orphans):
+    clauses = []
     for event in ("DELETE", "UPDATE"):
         action = dice.choice(["CASCADE", "CASCADE", "CASCADE", "SET NULL", "NO ACTION", "RESTRICT"])
         clauses.append(optional(f"ON {event} {action}"))
     clauses.append(optional(dice.choice(["", "DEFERRABLE", "DEFERRABLE INITIALLY DEFERRED", "INITIALLY DEFERRED"])))
     if has_orphans:
         clauses.append(optional("NOT VALID"))
-    return words(*clauses)
+    return clauses
+
+
+def composite_keys(dice, table, *, has_orphans):
+    """Yield statements that make (id, code) a key, and let (up, n) refer to such a key. The orders of columns vary."""
+    alter = f"ALTER TABLE {table.name}"
+    own = dice.choice(["(id, code)", "(code, id)"])
+    if dice.chance(0.5):
+        yield f"{alter} DROP CONSTRAINT {table.name}_pkey, ADD PRIMARY KEY {own}, ADD UNIQUE (id)"
+    else:
+        yield f"{alter} ADD UNIQUE {own}"
+    yield f"UPDATE {table.name} SET n = up WHERE n IS NOT NULL"
+    parent = dice.choice(TABLE_NAMES[: TABLE_NAMES.index(table.name) + 1])
+    key = dice.choice(["(up, n) REFERENCES {} (id, code)", "(n, up) REFERENCES {} (code, id)"]).format(parent)
+    yield words(alter, "ADD FOREIGN KEY", key, *_key_options(dice, has_orphans=has_orphans))
 
 
 def create_index(dice, table):

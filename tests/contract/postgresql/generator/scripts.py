@@ -121,6 +121,18 @@ def _lock(scope):
     return [Transaction(_with_savepoint(dice, steps) + probes, "ROLLBACK")]
 
 
+def _composite(scope):
+    """Generate one write, either in a migration or with a look at its locks."""
+    dice = scope.dice
+    forms = [changes.change_form, changes.update_key, changes.composite_upsert, changes.change_of_pair]
+    statement = changes.change(scope, dice.choice(forms))
+    if dice.chance(0.3):
+        return _after_definition(scope, definitions.add_column, [statement])
+    mode = dice.choice([one for one in effects.LOCK_MODES if one != "UPDATE"])  # see `_lock`
+    probes = [Step(f"SELECT id FROM {table.name} FOR {mode} SKIP LOCKED", Role.PROBE) for table in scope.tables]
+    return [Transaction([Step(statement), *_contents(scope), *probes], dice.choice(["COMMIT", "ROLLBACK"]))]
+
+
 def _commented_statement(dice):
     text = spelling.quoted(dice, spelling.awkward_text(dice))
     name = '"' + spelling.awkward_text(dice)[:20].replace('"', '""') + '"'
@@ -150,6 +162,7 @@ class Topic(NamedTuple):
     # The shares of tables that have a foreign key, and of those keys that old rows violate.
     key_share: float = 0
     orphan_share: float = 0
+    has_composite_keys: bool = False
     index_count: int = 2
     # A script has integers, booleans and two of these.
     types: tuple = tuple(name for name in TYPES if name not in ("int", "bool"))
@@ -164,6 +177,7 @@ TOPICS = {
     "cascades": Topic(_change, key_share=1, index_count=1),
     "migrations": Topic(_migration, query_depth=0, key_share=0.7, index_count=1),
     "orphans": Topic(_references, query_depth=0, key_share=1, orphan_share=0.8, index_count=1),
+    "composites": Topic(_composite, query_depth=0, orphan_share=0.2, has_composite_keys=True, index_count=1),
     "effects": Topic(_effect, index_count=1),
     "locks": Topic(_lock, key_share=0.3, index_count=1),
     "texts": Topic(_text, query_depth=0, index_count=0),
@@ -181,7 +195,9 @@ def _schema(scope, topic):
         has_orphans = dice.chance(topic.orphan_share)
         steps.append(Step(definitions.create_table(dice, table), Role.TEXT))
         steps.append(Step(definitions.first_rows(dice, table, has_orphans=has_orphans)))
-        if dice.chance(topic.key_share):
+        if topic.has_composite_keys:
+            steps += [Step(one, Role.TEXT) for one in definitions.composite_keys(dice, table, has_orphans=has_orphans)]
+        elif dice.chance(topic.key_share):
             steps.append(Step(definitions.foreign_key(dice, table, has_orphans=has_orphans), Role.TEXT))
     for _ in range(topic.index_count):
         table = dice.choice(scope.tables)
