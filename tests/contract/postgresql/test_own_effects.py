@@ -207,7 +207,8 @@ def test_a_cascade_beside_temporary_tables_commits_no_orphan(kind, begin):
             CREATE {kind} TABLE a (id int PRIMARY KEY, up int REFERENCES a ON DELETE CASCADE);
             CREATE {kind} TABLE b (id int REFERENCES a DEFERRABLE INITIALLY DEFERRED);
             INSERT INTO a VALUES (1, NULL), (2, 1); INSERT INTO b VALUES (2)""")
-        assert outcome(sql, [*begin, "DELETE FROM a WHERE id = 1"], "a")[-2:] == ["23503", [(1, None), (2, 1)]]
+        end = ["COMMIT"] if begin else []
+        assert outcome(sql, [*begin, "DELETE FROM a WHERE id = 1", *end], "a")[-2:] == ["23503", [(1, None), (2, 1)]]
 
 
 def test_each_item_of_executemany_is_a_statement_of_its_own(sql):

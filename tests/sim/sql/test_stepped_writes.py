@@ -128,7 +128,7 @@ def test_on_three_nodes(seed):
 @pytest.mark.parametrize(
     ("owner", "name", "scene"),
     [
-        (ActionQueue, "run", a_cascade_waits_for_a_new_child_and_removes_it),
+        (ActionQueue, "act", a_cascade_waits_for_a_new_child_and_removes_it),
         (RowNotes, "clear", an_upsert_that_runs_again_affects_its_rows_once),
         (SteppedWrite, "_taken_back", returning_sees_earlier_commits),
     ],

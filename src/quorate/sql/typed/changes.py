@@ -95,7 +95,7 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     steps = None
     if returning.query:
         steps = StepPlan(effects, returning.query, has_matches=bool(returning.note_match))
-    elif effects.acts_late or (effects.rowid and _upserts_several_rows(change)):
+    elif effects.acts_late or effects.triggers or (effects.rowid and _upserts_several_rows(change)):
         steps = StepPlan(effects)
     return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
 

@@ -7,7 +7,7 @@ makes no difference, and they run as they are. The others need `steps.py`.
 The sets of tables here may be too large, for example if a column has the name of a table. That only costs time.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from quorate.sql.typed.returning import named_tables
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.trigger_bodies import TriggerBody, body_of
 from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
 
 
@@ -35,6 +36,7 @@ class _Action(NamedTuple):
     child: str
     name: str
     is_deferrable: bool
+    caused: _Event
 
 
 def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
@@ -42,28 +44,33 @@ def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
     if isinstance(change, nodes.Query):
         return Effects()
     table = catalog.describe(str(change.target.origin))
-    if table is None or table.kind != "table" or change.target.schema not in ("", "main", "temp"):
+    if table is None or table.kind == "virtual" or change.target.schema not in ("", "main", "temp"):
         return Effects()
     if change.resolution:  # only SQLite has OR FAIL and its relatives, so its rules apply
         return Effects()
     actions = _actions(_first_event(change), catalog)
     effects = Effects(rowid=_rowid_name(table), acts_late=_depend_on_timing(actions))
-    returned = _read_tables(named_tables(change.returning), change, catalog)
+    effects = _with_triggers(effects, _first_event(change), catalog)
+    returned = _read_tables(named_tables(change.returning), change.common, catalog)
     in_conflicts = sorted(named_tables(change.conflicts))
     if not (effects.acts_late or returned or in_conflicts):
         return effects
     changed = _with_triggered({folded(table.name), *(one.child for one in actions)}, catalog)
     if not all(_has_visible_changes(name, catalog) for name in changed):
         return Effects()
+    if table.kind == "view":
+        return effects
     return effects._replace(
         read_by_returning=tuple(sorted(returned)),
         stale_in_returning=frozenset(returned & changed),
-        stale_in_conflicts=tuple(name for name in in_conflicts if _read_tables([name], change, catalog) & changed),
+        stale_in_conflicts=tuple(
+            name for name in in_conflicts if _read_tables([name], change.common, catalog) & changed
+        ),
     )
 
 
 def _rowid_name(table: TableDefinition) -> str:
-    if "rowid" in table.stored:
+    if table.kind != "table" or "rowid" in table.stored:
         return ""
     return next((name for name in ROWID_NAMES if table.column(name) is None), "")
 
@@ -104,10 +111,10 @@ def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
                 name = key.on_update
             if name == "no action":
                 continue
-            actions.append(_Action(event.table, folded(child.name), name, key.is_deferrable))
             caused = _Event(folded(child.name), frozenset(map(folded, key.columns)))
             if event.updated is None and name == "cascade":
                 caused = caused._replace(updated=None)
+            actions.append(_Action(event.table, folded(child.name), name, key.is_deferrable, caused))
             if name != "restrict" and caused not in events:
                 events.append(caused)
     return actions
@@ -141,6 +148,57 @@ def _with_triggered(tables: set[str], catalog: Catalog) -> set[str]:
     return set(found)
 
 
+# -- the statements of triggers --------
+
+
+def _with_triggers(effects: Effects, first: _Event, catalog: Catalog) -> Effects:
+    """Add what the statements in triggers need. See `trigger_runs.py`."""
+    fired = [(entry, body_of(entry), event) for entry, event in _fired(first, catalog)]
+    acts_late = effects.acts_late
+    upserted = set()
+    if not any(body.may_fail_halfway for _, body, _ in fired):  # steps would undo the whole statement
+        for one in {one for _, body, _ in fired for one in body.statements if one.has_typed_rules}:
+            acts_late = acts_late or _depend_on_timing(_actions(_Event(one.table, one.updated), catalog))
+            if one.upserts_several_rows and (table := catalog.describe(one.table)) and _rowid_name(table):
+                upserted.add(one.table)
+    if acts_late and any(_needs_actions_at_once(body, event, catalog) for _, body, event in fired):
+        acts_late = False
+    triggers = tuple({entry: None for entry, _, _ in fired}) if acts_late or upserted else ()
+    return effects._replace(acts_late=acts_late, triggers=triggers, upserted_by_triggers=frozenset(upserted))
+
+
+def _fired(first: _Event, catalog: Catalog) -> Iterator[tuple[SchemaEntry, _Event]]:
+    """Yield the application's triggers that an event may fire, also indirectly, each with the event that fires it."""
+    if not catalog.mentioning("", "trigger"):
+        return
+    events = [first]
+    for event in events:
+        caused = [one.caused for one in _actions(event, catalog) if one.name != "restrict"]
+        for entry in catalog.attached(event.table, "trigger"):
+            if not HELPER.fullmatch(entry.name) and _may_fire(body_of(entry), event):
+                yield entry, event
+                caused += [_Event(one.table, one.updated) for one in body_of(entry).statements if one.table]
+        events.extend(one for one in dict.fromkeys(caused) if one not in events)
+
+
+def _may_fire(body: TriggerBody, event: _Event) -> bool:
+    if event.updated is None:
+        return body.verb == "delete"
+    return body.verb == "insert" or (body.verb == "update" and bool(event.updated))
+
+
+def _needs_actions_at_once(body: TriggerBody, event: _Event, catalog: Catalog) -> bool:
+    """Return whether a trigger, which SQLite runs with each row, relies on actions that would come too late.
+
+    In both systems, AFTER sees the actions of its row, and a row sees those of the statements of BEFORE.
+    """
+    if body.is_after:
+        changed = {one.child for one in _actions(event, catalog) if one.name != "restrict"}
+        return body.verb != "insert" and not changed.isdisjoint(_read_tables(body.read_names, [], catalog))
+    last = body.statements[-1]
+    return any(one.child == body.table for one in _actions(_Event(last.table, last.updated), catalog))
+
+
 # -- what it reads --------
 
 
@@ -150,12 +208,12 @@ def _tables_in(entry: SchemaEntry, catalog: Catalog) -> set[str]:
     return {name for name in names if catalog.by_name[name].kind != "index"}
 
 
-def _read_tables(names: Iterable[str], change: nodes.Change, catalog: Catalog) -> set[str]:
+def _read_tables(names: Iterable[str], common: list[nodes.CommonTable], catalog: Catalog) -> set[str]:
     """Return the tables behind some names, which may be those of views or of the statement's WITH."""
     tables = set()
     found = list(set(names))
     for name in found:
-        reached = named_tables([one for one in change.common if folded(one.name) == name])
+        reached = named_tables([one for one in common if folded(one.name) == name])
         entry = catalog.by_name.get(name)
         if entry is not None and entry.kind == "view":
             reached |= _tables_in(entry, catalog)

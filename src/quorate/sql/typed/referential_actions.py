@@ -6,7 +6,7 @@ in turn. Unlike SQLite's recursion, which ends after 1,000 levels, the queue all
 
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import apsw
 
@@ -62,6 +62,10 @@ class _Link:
         return f"UPDATE OR ABORT {quoted(self.key.child)} SET {assignment} WHERE {self._has_old_values(names)}"
 
 
+RemovedKeys: TypeAlias = deque[tuple[_Link, Values, Values | None]]
+"""The old values of each parent, and its new ones unless it was deleted."""
+
+
 class _TableLinks(NamedTuple):
     """The foreign keys of which a table is the child, and those of which it is the parent."""
 
@@ -100,56 +104,48 @@ class ActionQueue:
     """What the foreign keys still require of one statement."""
 
     def __init__(self, engine: apsw.Connection, links: SchemaLinks) -> None:
-        # The children of the keys that changes of temporary tables have concerned.
-        self.temporary_tables: set[str] = set()
         self._engine = engine
         self._links = links
-        # The old values of a parent, and its new ones unless it was deleted.
-        self._removed: deque[tuple[_Link, Values, Values | None]] = deque()
         # The values that a child may have without a parent, as an ordered set.
         self._in_doubt: dict[tuple[_Link, Values], None] = {}
 
-    def note(self, update: apsw.PreUpdate) -> None:
-        """Handle a row that is about to change."""
+    def note(self, update: apsw.PreUpdate, removed: RemovedKeys) -> None:
+        """Handle a row that is about to change, and add to the removed keys of its statement."""
         references, referrers, _ = self._links.of_table(update.table_name)
         if not (references or referrers):
             return
-        if update.database_name != "main":
-            self.temporary_tables.update(link.key.child for link in references + referrers)
         old_row = update.old
         new_row = update.new
         for link in referrers:
             old = old_row and picked(link.key.parent_columns, old_row)
             new = new_row and picked(link.key.parent_columns, new_row)
             if old and old != new and None not in old:
-                self._removed.append((link, old, new))
+                removed.append((link, old, new))
         for link in references:
             old = old_row and picked(link.key.child_columns, old_row)
             new = new_row and picked(link.key.child_columns, new_row)
             if new and new != old and None not in new:
                 self._in_doubt[link, new] = None
 
-    def run(self) -> None:
-        """Run all actions. `note` must see the rows that they change."""
-        execute = self._engine.cursor().execute
-        while self._removed:
-            link, old, new = self._removed.popleft()
-            action = link.constraint.on_delete if new is None else link.constraint.on_update
-            if action == "restrict":
-                if execute(link.has_child, old).get:
-                    raise self._links.violation(link.key)
-            elif action == "cascade":
-                if new is None:
-                    execute(link.delete, old)
-                else:
-                    execute(link.set_new, old + new)
-            elif action == "set null":
-                execute(link.set_null, old)
-            elif action == "set default":
-                execute(link.set_default, old)
-            # A default may be the removed value itself, and a trigger may have made an action skip a row.
-            if action in ("no action", "set default") or self._links.of_table(link.key.child).has_triggers:
-                self._in_doubt[link, old] = None
+    def act(self, link: _Link, old: Values, new: Values | None) -> None:
+        """Run the action for a removed key. `note` must see the rows that it changes."""
+        execute = self._engine.execute
+        action = link.constraint.on_delete if new is None else link.constraint.on_update
+        if action == "restrict":
+            if execute(link.has_child, old).get:
+                raise self._links.violation(link.key)
+        elif action == "cascade":
+            if new is None:
+                execute(link.delete, old)
+            else:
+                execute(link.set_new, old + new)
+        elif action == "set null":
+            execute(link.set_null, old)
+        elif action == "set default":
+            execute(link.set_default, old)
+        # A default may be the removed value itself, and a trigger may have made an action skip a row.
+        if action in ("no action", "set default") or self._links.of_table(link.key.child).has_triggers:
+            self._in_doubt[link, old] = None
 
     def broken_keys(self) -> Iterator[ForeignKey]:
         """Yield the keys for which the statement and its actions have left a child without a parent."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
+from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType
 
 
@@ -98,6 +99,9 @@ class Effects(NamedTuple):
     stale_in_returning: frozenset[str] = frozenset()
     # The tables, views and items of WITH that ON CONFLICT names, and whose rows the write may change.
     stale_in_conflicts: tuple[str, ...] = ()
+    # The triggers whose statements have to be followed, and the tables on which they upsert several rows.
+    triggers: tuple[SchemaEntry, ...] = ()
+    upserted_by_triggers: frozenset[str] = frozenset()
 
 
 class Relations(Protocol):

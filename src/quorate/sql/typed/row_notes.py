@@ -21,6 +21,12 @@ RESULT: Final = "quorate_result"
 """The list of the rows that RETURNING is computed for."""
 
 
+def affected_twice() -> Exception:
+    """Return the error for an upsert that finds a row which it has written."""
+    text = "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicates from its rows"
+    return sql_error("21000", text)
+
+
 class RowNotes:
     """Those of one engine."""
 
@@ -52,10 +58,7 @@ class RowNotes:
 
     def _is_untouched(self, rowid: int) -> bool:
         if rowid in self.written:
-            raise sql_error(
-                "21000",
-                "ON CONFLICT DO UPDATE command cannot affect row a second time; remove the duplicates from its rows",
-            )
+            raise affected_twice()
         return True
 
     def _note_row(self, name: str, number: int, *values: Any) -> None:

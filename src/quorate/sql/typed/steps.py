@@ -23,6 +23,8 @@ from quorate.sql.typed.referential_actions import ActionQueue, SchemaLinks
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.trigger_bodies import body_of
+from quorate.sql.typed.trigger_runs import TriggerRuns
 from quorate.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 
 _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
@@ -52,7 +54,7 @@ class SteppedWrite:
         self._notes.clear()  # the driver may have tried the text alone, to find the rows that are in its way
         self._space.run("SAVEPOINT steps")
         try:
-            with self._collecting(inverse), self._acting_late(), self._watching(self._notes.note_written):
+            with self._collecting(inverse), self._acting_late():
                 rows = self._engine.execute(text, parameters).fetchall()
                 count = self._engine.changes()
             if rows and self._plan.returning:
@@ -83,21 +85,41 @@ class SteppedWrite:
     @contextmanager
     def _acting_late(self) -> Iterator[None]:
         if not (self._plan.effects.acts_late and self._space.has_foreign_keys):
-            yield
+            with self._following(None):
+                yield
             return
         queue = ActionQueue(self._engine, self._links)
         self._engine.config(_FOREIGN_KEYS, 0)
         try:
-            with self._watching(queue.note):
+            with self._following(queue):
                 yield
-                queue.run()
         finally:
             self._engine.config(_FOREIGN_KEYS, 1)
-        # A transaction finds the orphans of deferred keys by itself, but does not see temporary tables.
+        # A transaction finds the orphans of deferred keys by itself.
         for key in queue.broken_keys():
-            can_wait = self._space.deferrals.is_open and key.child not in queue.temporary_tables
-            if not can_wait or self._space.is_immediate(key):
+            if not self._space.deferrals.is_open or self._space.is_immediate(key):
                 raise self._links.violation(key)
+
+    @contextmanager
+    def _following(self, queue: ActionQueue | None) -> Iterator[None]:
+        """Note the rows that the statement and its triggers write, and run their actions."""
+        effects = self._plan.effects
+        runs = TriggerRuns(list(map(body_of, effects.triggers)), effects.upserted_by_triggers, queue)
+
+        def note(update: apsw.PreUpdate) -> None:
+            if not runs.is_acting:
+                self._notes.note_written(update)
+            runs.on_change(update)
+
+        if effects.triggers:
+            self._engine.trace_v2(apsw.SQLITE_TRACE_STMT, runs.on_trace, id=TriggerRuns)
+        try:
+            with self._watching(note):
+                yield
+                runs.finish()
+        finally:
+            self._engine.trace_v2(0, None, id=TriggerRuns)
+            runs.check()  # a later error may only be the result of this one
 
     # -- RETURNING --------
 
