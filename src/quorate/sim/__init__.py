@@ -58,7 +58,7 @@ from quorate.sim.own_code import is_own_code
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
 from quorate.sim.repeats import NotRepeatable
-from quorate.sim.running import running_incarnation
+from quorate.sim.running import outside, running_incarnation
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
 from quorate.sim.sights import Sight
@@ -145,6 +145,7 @@ __all__ = [
 ]
 
 # For proofs.
+_outside = outside
 _is_own_code, _running_incarnation = is_own_code, running_incarnation
 
 keep_old_names(__name__)

@@ -12,6 +12,8 @@ points        finds them; statements says what each may touch; stand_ins adds th
 stage         a simulated node with the fixtures of the test; forks gives each run a copy of it
 interleaving  one run of requests and their tasks; orders chooses the next one
 requests      `race` and `crash`; outcomes compares runs; cures explains a race
+real          lets them use a real PostgreSQL and Redis; patching hooks into their drivers
+deliveries    the tasks of other queues, which celery_tasks and django_tasks take from their libraries
 threaded      gives the same points to the plain handlers and steps of a trial
 
 Source: Alvaro and others, "Lineage-driven Fault Injection", 2015 (faults are derived from runs that succeeded).

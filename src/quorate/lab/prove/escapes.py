@@ -7,26 +7,33 @@ import fcntl
 import os
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from quorate.lab.prove.points import Points, has_django
 from quorate.sim import World, _running_incarnation
 
 
-def refuse_escapes(points: Points) -> None:
-    """Refuse other databases, other hosts, and sockets that were open before the proof."""
+def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
+    """Refuse other databases, other hosts, and sockets that were open before the proof, except for some drivers."""
+
+    def is_followed(wrapper: Any, *_: object) -> bool:
+        return hasattr(wrapper, "_join") or (wrapper.vendor == "postgresql" and wrapper.Database.__name__ in drivers)
+
+    def has_driver(engine: Any) -> bool:
+        return engine.driver.startswith("quorate") or engine.driver in drivers
+
     other = "uses a database that is not in Quorate"
+    if drivers:
+        other += f", nor in PostgreSQL through {' or '.join(drivers)}"
     if has_django():
         from django.db.backends.base.base import BaseDatabaseWrapper
 
-        points.wrap(BaseDatabaseWrapper, "_cursor", points.escaping(other, lambda one, *_: hasattr(one, "_join")))
+        points.wrap(BaseDatabaseWrapper, "_cursor", points.escaping(other, is_followed))
     if module := sys.modules.get("sqlalchemy.engine.base"):
-        points.wrap(
-            module.Engine, "raw_connection", points.escaping(other, lambda one: one.driver.startswith("quorate"))
-        )
+        points.wrap(module.Engine, "raw_connection", points.escaping(other, has_driver))
     for name in ("psycopg", "psycopg2", "MySQLdb"):  # their sockets are in C
-        if name in sys.modules:
+        if name in sys.modules and name not in drivers:
             points.wrap(sys.modules[name], "connect", points.escaping(other))
     for kind in (socket.socket, sys.modules["ssl"].SSLSocket):
         for name in ("send", "sendall", "sendto", "sendmsg"):

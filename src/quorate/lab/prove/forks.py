@@ -18,7 +18,7 @@ class NoVerdict(Exception):
 
 
 class Missing(Exception):
-    """The code uses a store of the test that was not copied. The argument is the `id` of its client."""
+    """The code uses a store of the test that the proof has not opened: the `id` of a client, or a `Login`."""
 
 
 def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:

@@ -22,6 +22,7 @@ from quorate.client import RemoteExecutor, Transaction
 from quorate.common.sql_errors import Deadlock, SerializationFailure
 from quorate.kernel import MILLISECOND, SECOND
 from quorate.kernel.errors import Conflict, ConnectionLost
+from quorate.lab.prove.deliveries import Delivery
 from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.orders import Access, Move, Order, Sleepers, still_asleep
 from quorate.lab.prove.outcomes import Outcome, Record, text_of
@@ -119,7 +120,7 @@ class Interleaving:
         self.trace = Trace()
         self.results: list[object] = [None] * len(requests)
         self._stage, self._requests, self._plan = stage, requests, plan
-        # Host → the number of its request, or its workload.
+        # Host → the number of its request, its workload, or its delivery.
         self._hosts: dict[object, Any] = {}
         self._actors: list[_Actor] = []
         self._by_thread: dict[threading.Thread, _Actor] = {}
@@ -205,7 +206,8 @@ class Interleaving:
             for _ in range(_ATTEMPT_COUNT_MAX):
                 began = len(self.trace.moves)
                 try:
-                    result = self._requests[index]()
+                    with self._stage.servers.working():
+                        result = self._requests[index]()
                     if inspect.isawaitable(result) or inspect.isgenerator(result) or hasattr(result, "_result_cache"):
                         self.on_escape(
                             f"request {actor.name} returns a {type(result).__name__}, whose code has not run"
@@ -254,6 +256,18 @@ class Interleaving:
                 tx = work._tx if hasattr(work, "_tx") else work and attempt.tx
                 if not actor.has_passed_end:
                     self._stage.points.end_work(tx, end)
+
+    def _deliver(self, delivery: Delivery) -> None:
+        with self._acting(f"t{1 + sum(one.name[0] == 't' for one in self._actors)}") as actor:
+            end = Point("end", "returns")
+            try:
+                with self._stage.servers.working(delivery.delay_s):
+                    delivery.run()
+            except Exception as error:  # noqa: BLE001  (an outcome like any other)
+                end.text = f"raises {describe(error)}"
+                self.trace.errors[actor.name] = describe(error)
+                self.trace.outcome[Record.of("task", error)] += 1
+            self._stage.points.visit(end, bool)
 
     def _django_task(self, call: Callable[[], None], runner: Any) -> None:
         """Visit the end of a task without a transaction before its thread acknowledges it.
@@ -331,9 +345,23 @@ class Interleaving:
         self._change_count += 1
         if isinstance(role, int):
             host.launch_sync(self._request, role)
+        elif isinstance(role, Delivery):
+            host.time.wall_offset_ns += round(role.delay_s * SECOND)
+            host.launch_sync(self._deliver, role)
         else:
             self._clients[host] = None
             host.launch_sync(self._work, host, role)
+
+    def _launch_deliveries(self, *, is_idle: bool) -> None:
+        for delivery in [one for one in self._stage.deliveries if is_idle or not one.is_patient]:
+            self._stage.deliveries.remove(delivery)
+            if delivery.is_retry or delivery.delay_s <= WAIT_S_MAX:
+                self._launch(delivery)
+            else:
+                self.trace.outcome[Record.of(f"task {delivery.name}", delivery.arguments)] += 1
+                self.trace.left_out.add(
+                    f"{delivery.name} did not run, because it is due after more than {WAIT_S_MAX} s"
+                )
 
     async def _step(self, actor: _Actor, fault: str) -> None:
         point = actor.point
@@ -388,7 +416,9 @@ class Interleaving:
                 actor.state = "done"
         if isinstance(role := self._hosts[host], int):
             self.results[role] = ConnectionLost("the process crashed")
-        if not isinstance(role, int) or self._plan.has_retry:
+        if isinstance(role, Delivery) and not role.survives_crash:
+            self.trace.notes.add(f"a killed worker loses {role.name}, because that task lacks acks_late=True")
+        elif not isinstance(role, int) or self._plan.has_retry:
             self._launch(role)
         await asyncio.sleep(0 if isinstance(role, int) else self._lease_s + 2)
         await self._come_to_rest(_BLOCKED_S)
@@ -405,6 +435,7 @@ class Interleaving:
             await asyncio.sleep(_SLICE_S)
             if self._escape:
                 raise NoVerdict(self._escape)
+            self._launch_deliveries(is_idle=False)
             for workload in list(self._stage.workloads):
                 if workload not in self._hosts.values() and self._stage.has_work(workload):
                     self._launch(workload)
@@ -429,6 +460,10 @@ class Interleaving:
                 # A request may wait for a task, but not for another request.
                 own = [one for one in ready if one.unit in begun and not one.is_polling]
                 ready = own[:1] or [one for one in ready if one.unit in begun or one.name[0] == "t"]
+            if self._stage.deliveries and all(one.is_polling for one in ready):
+                self._launch_deliveries(is_idle=True)
+                await self._come_to_rest(0)
+                continue
             if ready:
                 return {one.name: one for one in [one for one in ready if not one.is_polling] or ready[:1]}
             dues = [one.due_ms * MILLISECOND - self._stage.wall_ns for one in self._workers() if one.due_ms]
@@ -448,5 +483,7 @@ class Interleaving:
 def _is_conflict(error: object) -> bool:
     """Return whether the isolation level has refused a transaction, also behind the error of a framework."""
     while isinstance(error, BaseException) and not isinstance(error, SerializationFailure):
+        if "40001" in (getattr(error, "sqlstate", None), getattr(error, "pgcode", None)):
+            return True
         error = error.__cause__
     return isinstance(error, SerializationFailure) and not isinstance(error, Deadlock)

@@ -23,6 +23,7 @@ from quorate.lab.prove.forks import Missing, NoVerdict, in_child
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
 from quorate.lab.prove.orders import Order
 from quorate.lab.prove.outcomes import Outcome
+from quorate.lab.prove.real.access import Login, RealAccess
 from quorate.lab.prove.source import RUN_COUNT, Scenario, call_plain, describe
 from quorate.lab.prove.stage import URL, Stage
 from quorate.lab.prove.stand_ins import StandIns
@@ -53,10 +54,12 @@ def race(
     runs: int = RUN_COUNT,
     switches: int | None = None,
     schedule: str | None = None,
+    redis: str | Sequence[str] = (),
+    allow_database: str | Sequence[str] = (),
 ) -> Card:
     """Run up to three functions at once, with their tasks, in every order of their statements: `race(a, b).check()`.
 
-    Each run begins with a copy of the test's rows, keys and objects, and changes none of them.
+    Each run begins with the test's rows, keys and objects. What it changes in a real server is put back.
 
     Args:
         requests: Plain functions without arguments, except for `db`. A single one races with its tasks.
@@ -67,6 +70,8 @@ def race(
         runs: The verdict is "unknown" if the search needs more.
         switches: Try only the orders that interrupt a request or task at most this many times.
         schedule: Replay only this order, as a card prints it.
+        redis: The URL of each real Redis database that the runs may change.
+        allow_database: The name of a real PostgreSQL database to use although it lacks "test".
     """
     scenario = Scenario(
         kind="race",
@@ -76,6 +81,8 @@ def race(
         ignore=ignore,
         runs=runs,
         switches=switches,
+        redis=redis,
+        allow_database=allow_database,
     )
     return prove_requests(_title(requests), requests, scenario, schedule)
 
@@ -90,13 +97,23 @@ def crash(
     ignore: Sequence[str] = (),
     runs: int = RUN_COUNT,
     schedule: str | None = None,
+    redis: str | Sequence[str] = (),
+    allow_database: str | Sequence[str] = (),
 ) -> Card:
     """Kill the process of a function, and those of its tasks, at each statement: `crash(buy).check()`.
 
     With `retry`, a request that has failed is made again, and must take effect exactly once. See `race` for the rest.
     """
     scenario = Scenario(
-        kind="crash", retry=retry, invariant=invariant, setup=setup, outside=outside or {}, ignore=ignore, runs=runs
+        kind="crash",
+        retry=retry,
+        invariant=invariant,
+        setup=setup,
+        outside=outside or {},
+        ignore=ignore,
+        runs=runs,
+        redis=redis,
+        allow_database=allow_database,
     )
     return prove_requests(_title([request]), [request], scenario, schedule)
 
@@ -126,11 +143,20 @@ def prove_requests(
         raise UsageError('ignore=["*"] needs an invariant; otherwise nothing is checked')
     plan = None if schedule is None else _plan_of(schedule, is_race=is_race)
     card, fixtures = Card(target, scenario.kind, dict.fromkeys(claims, 0)), Fixtures(is_empty=is_empty)
-    while True:
+    with RealAccess(redis=scenario.redis, allow_database=scenario.allow_database) as access:
+        access.open_redis()
         try:
-            return in_child(lambda: _Proof(card, requests, scenario, fixtures).search(plan))
-        except Missing as missing:
-            fixtures.copy(fixtures.clients[missing.args[0]])
+            while True:
+                try:
+                    return in_child(lambda: _Proof(card, requests, scenario, Stage(fixtures, access)).search(plan))
+                except Missing as missing:
+                    [store] = missing.args
+                for keeper in access.keepers:
+                    keeper.undo_all()
+                if isinstance(store, Login):
+                    access.open_database(store)
+                else:
+                    fixtures.copy(fixtures.clients[store])
         except NoVerdict as obstacle:
             return dataclasses.replace(card, obstacle=str(obstacle))
 
@@ -145,10 +171,10 @@ def _plan_of(schedule: str, *, is_race: bool) -> Plan:
 
 
 class _Proof:
-    def __init__(self, card: Card, requests: Sequence[Request], scenario: Scenario, fixtures: Fixtures) -> None:
+    def __init__(self, card: Card, requests: Sequence[Request], scenario: Scenario, stage: Stage) -> None:
         self._card, self._scenario = card, scenario
         self._requests = [functools.partial(call_plain, one, lambda: shared_client(URL)) for one in requests]
-        self._stage = Stage(fixtures)
+        self._stage = stage
         self._stage.prepare(scenario)
         self._stand_ins = StandIns(self._stage.points, scenario.outside)
         self._stage.before.update(self._stand_ins.records())
@@ -333,7 +359,9 @@ class _Proof:
         if plan.is_shifted:
             stage.shift()
         run = Interleaving(stage, self._requests, plan)
+        stage.servers.begin_run(is_shifted=plan.is_shifted)
         stage.run(run.main())
+        run.trace.outcome.update(stage.servers.outcome())
 
         def judge() -> None:
             run.trace.outcome.update([*stage.stored.records(db := shared_client(URL)), *self._stand_ins.records()])

@@ -48,6 +48,8 @@ class Scenario:
         ignore: For race and crash: patterns of what is not compared, such as "orders.number", "mail" or "result".
         retry: For crash: whether a request that has failed is made again.
         runs: For race and crash: the verdict is "unknown" if the search needs more runs.
+        redis: For race and crash: the URL of each real Redis database that the runs may change.
+        allow_database: For race and crash: the name of a real PostgreSQL database to use although it lacks "test".
         switches: For race: try only the orders that interrupt a request or task at most this many times.
     """
 
@@ -62,6 +64,8 @@ class Scenario:
     ignore: Sequence[str] = ()
     retry: bool = False
     runs: int = RUN_COUNT
+    redis: str | Sequence[str] = ()
+    allow_database: str | Sequence[str] = ()
     switches: int | None = None
 
     def __post_init__(self) -> None:

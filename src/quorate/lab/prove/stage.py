@@ -5,6 +5,7 @@ It is built in a child of the test's process, and nothing here is undone. Each r
 
 import contextlib
 import copy
+import functools
 import gc
 import importlib
 import io
@@ -24,11 +25,17 @@ from quorate.kernel import MICROSECOND, SECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
 from quorate.lab.campaigns import SimCluster
+from quorate.lab.prove.celery_tasks import CeleryTasks
+from quorate.lab.prove.deliveries import Delivery
+from quorate.lab.prove.django_tasks import DjangoTasks
 from quorate.lab.prove.escapes import refuse_escapes, refuse_files, refuse_shared_objects
 from quorate.lab.prove.fixtures import Fixtures, instances
 from quorate.lab.prove.forks import Missing, NoVerdict
 from quorate.lab.prove.outcomes import Stored
+from quorate.lab.prove.patching import when_imported
 from quorate.lab.prove.points import Points, has_django
+from quorate.lab.prove.real.access import RealAccess
+from quorate.lab.prove.real.servers import RealServers
 from quorate.lab.prove.source import Scenario, describe, run_setup
 from quorate.lab.prove.statements import Tables
 from quorate.lab.prove.templates import ID_SHIFT
@@ -50,7 +57,7 @@ _WORK_S_MAX: Final = 3_600
 class Stage:
     """See the module."""
 
-    def __init__(self, fixtures: Fixtures) -> None:
+    def __init__(self, fixtures: Fixtures, access: RealAccess) -> None:
         self._fixtures = fixtures
         self._missing = self.shift_ns = 0
         # The connections of the apps that the code has used, and the aliases of Django's TASKS.
@@ -63,6 +70,12 @@ class Stage:
         sys.stdout = io.StringIO()
         self.points = Points()
         self._take_over_clients()
+        self.servers = RealServers(self.points, access)
+        # The tasks of other queues that have no process yet.
+        self.deliveries: list[Delivery] = []
+        when_imported("celery", functools.partial(CeleryTasks, self.points, self.deliveries.append))
+        for name in ("django.tasks", "django_tasks"):
+            when_imported(name, functools.partial(DjangoTasks, self.points, self.deliveries.append))
         if has_django():
             self._prepare_django()
         # The clocks begin now, because fixtures have real times; but not just before a minute ends.
@@ -139,9 +152,12 @@ class Stage:
         self.call("fixtures", lambda: self._fixtures.write_rows(shared_client(URL)))
         self.world.run_for(seconds(_REST_S))
         self.call("setup", load)
-        for refuse in (refuse_escapes, refuse_files, refuse_shared_objects):  # now the project is imported
+        self.before.update(self.servers.begin_runs())
+        refuse_escapes(self.points, drivers=("psycopg", "psycopg2"))  # now the project is imported
+        for refuse in (refuse_files, refuse_shared_objects):
             refuse(self.points)
-        self.points.tables = Tables(self.stored.entries)
+        entries = [entry for schema in self.servers.links.schemas.values() for entry in schema.entries]
+        self.points.tables = Tables([*self.stored.entries, *entries])
         opened = {id(one): one for one in instances(SyncDatabase) if id(one) not in self._fixtures.clients}
         self._fixtures.clients |= opened
         self._fixtures.copied |= opened.keys()
@@ -195,6 +211,8 @@ class Stage:
         finally:
             if self._missing:
                 raise Missing(self._missing)
+            if self.servers.obstacle:
+                raise self.servers.obstacle
 
     def call(self, name: str, function: Callable[[], T]) -> T:
         """Call a function in a process of its own, without points."""
