@@ -63,6 +63,9 @@ class Database:
         b'hello'
     """
 
+    # The URL of its cluster, if it is the client of a project or an app; see `services/scopes.py`.
+    _project_cluster = ""
+
     def __init__(self, executor: Executor, on_close: Callable[[], Awaitable[None]] | None = None) -> None:
         self.executor = executor
         self._ranges: dict[str, RangeKeyspace] = {}

@@ -1,23 +1,30 @@
 """Finds the cluster and the name of a database, a cache or a task backend in the settings."""
 
+import contextlib
 import functools
 import itertools
 import json
+import multiprocessing.util
+import os
+import secrets
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
+from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase
 from quorate.common.slots import place_of
+from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import hooks
+from quorate.services import scopes
 from quorate.shutdown import closers
 from quorate.sql import parse_url, shared_client
 
@@ -25,6 +32,7 @@ REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the URL that the test runner has replaced."""
 
 _SCHEME: Final = "quorate://"
+_RUN_MARK: Final = secrets.token_hex(4)
 
 
 @dataclass(frozen=True)
@@ -52,7 +60,9 @@ class Location:
     @property
     def client(self) -> SyncDatabase:
         """The client that the process shares."""
-        return shared_client(self.url)
+        db = shared_client(self.url)
+        db._inner._project_cluster = self.cluster
+        return db
 
     @property
     def _group_count(self) -> int:
@@ -148,8 +158,64 @@ def locate_database(settings: Mapping[str, Any]) -> Location:
 
 
 def _is_testing() -> bool:
-    """Return whether a runner has called `setup_test_environment`, as that of Django and pytest-django do."""
-    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+    """Return whether tests run. Their runner calls `setup_test_environment`, and may need no database.
+
+    Django's tutorial makes that call in a shell too. There the rows stay real, so their tasks must stay real as well.
+    """
+    if not hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
+        return False
+    program = getattr(getattr(sys.modules.get("__main__"), "__spec__", None), "name", "")
+    if "django.test.runner" in sys.modules or "_pytest" in sys.modules or program == "unittest.__main__":
+        return True
+    return any(map(_has_no_real_rows, connections.settings.values()))
+
+
+def _has_no_real_rows(settings: Mapping[str, Any]) -> bool:
+    name = str(settings["NAME"])
+    if is_url(name):
+        return bool(name != settings.get(REAL_NAME, name))
+    if settings["ENGINE"] == "django.db.backends.dummy":
+        return len(connections.settings) == 1
+    return name == settings["TEST"]["NAME"] or name.startswith((TEST_DATABASE_PREFIX, "file:memorydb_"))
+
+
+def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
+    """Return the names for queues, runs and streams, while tests run and the project uses that cluster."""
+    if not _is_testing() or hooks.redirect(cluster):  # a simulated cluster has nothing real
+        return None
+    databases = [connections.settings[DEFAULT_DB_ALIAS], *connections.settings.values()]
+    urls = [one.get(REAL_NAME, one["NAME"]) for one in databases]
+    urls += [one.get("OPTIONS", {}).get("LOCATION") for one in getattr(project_settings, "TASKS", {}).values()]
+    urls += [one.get("LOCATION") for one in project_settings.CACHES.values()]
+    locations = map(locate_service, dict.fromkeys(filter(is_url, urls)))
+    own = [one for one in locations if _addresses_in(one.cluster) & _addresses_in(cluster)]
+    if not own:
+        return None
+    name = own[0].name
+    if not any(REAL_NAME in one and name_in(one["NAME"]) == name for one in databases):
+        name = _temporary_name(own[0].url, os.getpid())
+    return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)))
+
+
+scopes.finders.append(_scope_of_tests)
+
+
+def _addresses_in(cluster: str) -> set[str]:
+    places = cluster.removeprefix(_SCHEME).rpartition("@")[2].strip("/")
+    return {place.strip().replace("localhost:", "127.0.0.1:") for place in places.split(",")}
+
+
+@functools.cache
+def _temporary_name(url: str, process_id: int) -> str:
+    """Return a name for tests that have no database in the cluster. Their work is removed when the process ends."""
+    name = f"{name_in(url)}_{_RUN_MARK}_{process_id}"
+
+    def remove() -> None:
+        with contextlib.suppress(QuorateError):
+            remove_work(shared_client(url), name)
+
+    multiprocessing.util.Finalize(None, remove, exitpriority=0)  # the processes of --parallel skip `atexit`
+    return name
 
 
 def locate_service(url: str) -> Location:

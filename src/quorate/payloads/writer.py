@@ -164,6 +164,8 @@ def _lower_content(value: Any, shape: Shape) -> Any:
         return _lower_model(value)
     if isinstance(value, datetime | time) and shape.form == "any" and shape not in (_UNKNOWN, _UNANNOTATED):
         return value  # it is read as text
+    if isinstance(value, str) and hasattr(value, "__html__"):  # a rendered template; as plain text it is escaped again
+        return str.__str__(value)
     return scalar_mark(value) or value
 
 

@@ -134,6 +134,7 @@ class App:
         await asyncio.to_thread(self._connection.close)  # a directory can be opened only once
         with contextlib.ExitStack() as binding:  # ends last, because closing waits for workers that use the app
             async with self._connection.context() as db:
+                db._project_cluster = self._connection.project_cluster
                 binding.enter_context(self._connection.bind(db))
                 yield db
 

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, Final
@@ -38,6 +38,8 @@ class Connection:
         if unknown := sorted(options.keys() - known):
             raise UsageError(f"the options of this app are {', '.join(known)}, got {unknown[0]!r}")
         self.url, self.directory, self.options = url, directory, options
+        # Where the parts of the login come from that the options lack.
+        self.environment: Mapping[str, str] = os.environ
         self._lock = threading.Lock()
         self._own: SyncDatabase | None = None
         self._bound: SyncDatabase | None = None
@@ -58,6 +60,13 @@ class Connection:
         return connect(self.cluster_url, **self.options | self.login)
 
     @property
+    def project_cluster(self) -> str:
+        """The `_project_cluster` of its client, without connecting."""
+        if (bound := self._bound) is not None:
+            return bound._inner._project_cluster
+        return self.cluster_url if self.directory is None else ""
+
+    @property
     def cluster_url(self) -> str:
         """The URL of the cluster, unless the store is embedded."""
         return self.url or "quorate://" + os.environ.get("QUORATE_AT", "127.0.0.1:6380")
@@ -65,7 +74,7 @@ class Connection:
     @property
     def login(self) -> dict[str, Any]:
         """The login for the cluster, from the options or the environment."""
-        login = {name: value for name in _LOGIN if (value := os.environ.get(f"QUORATE_{name.upper()}"))}
+        login = {name: value for name in _LOGIN if (value := self.environment.get(f"QUORATE_{name.upper()}"))}
         given = {name: value for name, value in self.options.items() if name in _LOGIN}
         return _without(login, parse_url(self.cluster_url)[1]) | given
 
@@ -81,6 +90,7 @@ class Connection:
         with self._lock:
             if self._own is None or self._own._loop.is_closed:
                 self._own = SyncDatabase(self.context())
+                self._own._inner._project_cluster = self.project_cluster
             return self._own
 
     def client(self) -> Client:
@@ -94,6 +104,7 @@ class Connection:
         if (view := self._views.get(loops := (loop, home._loop.event_loop))) is None:
             view = Client(ForwardingExecutor(home._inner, loops[1]))
             view.result_wait = home._inner.result_wait
+            view._project_cluster = home._inner._project_cluster
             with self._lock:
                 self._views = {key: one for key, one in self._views.items() if not key[0].is_closed()} | {loops: view}
         return view

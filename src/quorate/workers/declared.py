@@ -23,6 +23,7 @@ from quorate.services import (
     payload_type,
     result_type,
 )
+from quorate.workers.connection import Connection
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -63,6 +64,8 @@ def _any_transaction(method: F) -> F:
 
 
 class _App(Protocol):
+    _connection: Connection
+
     @property
     def db(self) -> Client: ...
     @property
@@ -83,6 +86,10 @@ class AppQueue(Queue):
     @db.setter
     def db(self, app: Any) -> None:
         self.app = app
+
+    @property
+    def _project_cluster(self) -> str:
+        return self.app._connection.project_cluster
 
     @property
     def payloads(self) -> objects.Payloads:
@@ -134,6 +141,10 @@ class AppStream(Stream):
     @db.setter
     def db(self, app: Any) -> None:
         self.app = app
+
+    @property
+    def _project_cluster(self) -> str:
+        return self.app._connection.project_cluster
 
     @property
     def sync(self) -> SyncStream:

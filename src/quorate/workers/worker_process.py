@@ -31,6 +31,7 @@ from quorate.runtime import (
 )
 from quorate.services import Client, attempts, backlog
 from quorate.workers.app import App
+from quorate.workers.default_log import log_by_default
 from quorate.workers.freezes import BoardReader, BoardWriter, store_hangs
 from quorate.workers.overseer import Overseer
 from quorate.workers.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
@@ -72,8 +73,7 @@ def _names(app: App, options: WorkerOptions) -> list[str]:
 
 def _prepare(options: WorkerOptions) -> App:
     app = _load(options.target)
-    if not logging.getLogger().handlers:  # else the app has configured it
-        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s")
+    log_by_default("%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s", logging.INFO)
     if options.url:
         app._connection.use_url(options.url)
     if app._connection.directory is not None and options.process_count > 1:

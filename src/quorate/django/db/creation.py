@@ -11,18 +11,16 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseC
 import quorate.sql
 from quorate.api import connection_options
 from quorate.django.cache import remove_caches
+from quorate.django.leftovers import remove_work
 from quorate.django.locations import REAL_NAME, Location, is_url, locate_database, name_in, renamed, with_options
 from quorate.kernel.errors import Denied
 
 
 def _remove_services(location: Location) -> None:
-    """Remove the caches and the queues that tests have used beside a database."""
-    db = location.client
+    """Remove the caches and the background work that tests have used beside a database."""
     with contextlib.suppress(Denied):  # a user that may only use SQL has not left any
         remove_caches(location)
-        for name in db.queue_names():
-            if name.startswith(f"{location.name}:"):
-                db.queue(name).delete()
+    remove_work(location.client, location.name)
 
 
 class DatabaseCreation(BaseDatabaseCreation):

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import copy
 import functools
+import logging
 import os
 import socket
 import sqlite3
@@ -19,12 +20,31 @@ from django.utils.module_loading import import_string
 from quorate.api import BorrowedLoop
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
-from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, progress_key, read_progress, to_result
+from quorate.django.tasks.records import (
+    START_STORED_AFTER_S,
+    Call,
+    Progress,
+    find_task,
+    progress_key,
+    read_progress,
+    to_result,
+)
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.shared_loop import on_shared_loop
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.errors import Fenced, QuorateError, UsageError
-from quorate.services import OUTAGES, RETRY_S, Drop, Job, attempts, handler_calls, is_final, objects, run_function
+from quorate.services import (
+    OUTAGES,
+    RETRY_S,
+    Drop,
+    Job,
+    attempts,
+    handler_calls,
+    is_final,
+    objects,
+    postponement,
+    run_function,
+)
 from quorate.services import workflows as _workflows
 from quorate.workers.app import App
 from quorate.workers.declared import AppQueue
@@ -34,6 +54,11 @@ T = TypeVar("T")
 _ERROR_COUNT_MAX: Final = 20
 _TRACEBACK_COUNT_MAX: Final = 50_000
 """Characters of a traceback that are stored."""
+_UNKNOWN_S_MAX: Final = 900
+"""For this time after it is due, a task that cannot be imported is left to the workers of a newer deployment."""
+
+log = logging.getLogger("quorate.workers")
+_known_paths: Final[set[str]] = set()
 
 
 def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
@@ -46,6 +71,7 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
         raise UsageError(f"the QUEUES of TASKS[{alias!r}] are {', '.join(sorted(backend.queues))}, got {unknown[0]!r}")
     location = backend.location
     app = App(location.cluster, **location.options)
+    app._connection.environment = {}  # as for the site, only the settings have the login
     for name in names:
         _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
     declare_schedules(app, backend, names)
@@ -75,6 +101,27 @@ def _declare(queue: AppQueue, backend: QuorateBackend) -> None:
         await _Attempt(queue, backend, job).run()
 
 
+def _postpone_if_unknown(call: Call, now: float) -> None:
+    """Import a task, which may block. Its attempt records any error that remains."""
+    try:
+        find_task(call.path)
+    except InvalidTask as error:
+        waited_s = now - max(call.enqueued_at, call.run_after or 0)
+        if waited_s < _UNKNOWN_S_MAX:
+            _report_unknown(str(error))
+            delay_s = min(max(1, waited_s / 10), 30)
+            raise postponement.Postponed(key=call.id, priority=call.priority, delay_s=delay_s) from None
+    except Exception:  # noqa: BLE001  (of the code in its module)
+        return
+    else:
+        _known_paths.add(call.path)
+
+
+@functools.lru_cache(1024)
+def _report_unknown(reason: str) -> None:
+    log.warning("%s; such tasks are left to other workers for %d s, and then fail", reason, _UNKNOWN_S_MAX)
+
+
 class _Attempt:
     """One delivery of a job. Its outcome is stored with its rows, or else before the job ends."""
 
@@ -89,6 +136,8 @@ class _Attempt:
 
     async def run(self) -> None:
         job = self._job
+        if job.payload.path not in _known_paths:
+            await run_function(_postpone_if_unknown, job.payload, job.taken_at)
         stored = None if job._is_first else await self._patiently(lambda: read_progress(self._queue, job.payload.id))
         progress = self._progress = stored or self._progress
         if progress.outcome == "SUCCESSFUL":
@@ -190,6 +239,7 @@ class _Attempt:
             result = to_result(self._progress, self._progress.outcome, self._backend.alias)
             # The error of a receiver is logged. It must not change an outcome that is stored.
             signals.task_finished.send_robust(type(self._backend), task_result=result)
+            self._job._is_failure_logged = self._progress.outcome == "FAILED"  # by Django's receiver
 
     async def _save(self, *, first: Progress | None = None) -> None:
         self._is_saved = True

@@ -41,6 +41,22 @@ def _is_plain(value: Any) -> bool:
     return all(map(_is_plain, value)) if type(value) is list else type(value) in (str, int, float, bool, type(None))
 
 
+def _without_subclasses(value: Any) -> Any:
+    """Return what `json` would write for normalized values, such as a rendered template or a member of `Choices`."""
+    match value:
+        case dict():
+            return {_without_subclasses(key): _without_subclasses(item) for key, item in value.items()}
+        case list():
+            return [_without_subclasses(item) for item in value]
+        case str():
+            return str.__str__(value)
+        case float():
+            return float.__float__(value)
+        case int() if not isinstance(value, bool):
+            return int.__int__(value)
+    return value
+
+
 def to_plain(task: Any, place: str, value: object, exact: dict[str, str]) -> Any:
     """Return a value as plain JSON, and add it to `exact` if that is needed. Raise TypeError as Django does."""
     data = None
@@ -49,7 +65,7 @@ def to_plain(task: Any, place: str, value: object, exact: dict[str, str]) -> Any
             decode(encoded := objects.encode_large(value, "a value of the task", kind), kind, "a value of the task")
             data, exact[place] = encoded, encoded.decode()
     try:
-        return normalize_json(value)
+        return _without_subclasses(normalize_json(value))
     except (TypeError, ValueError) as error:
         if data is not None:
             return decode_for_display(data, "a value of the task")

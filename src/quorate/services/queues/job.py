@@ -49,6 +49,8 @@ class Job(Generic[T]):
     _is_repeated: bool = field(default=False, init=False, repr=False)
     # Whether the queue has said that no handler has had this job before.
     _is_first: bool = field(default=False, init=False, repr=False)
+    # Whether a service has logged the error of this attempt in its own way.
+    _is_failure_logged: bool = field(default=False, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
     _shift: _JobOwner | None = field(default=None, init=False, repr=False)
     # Gets the error of a failed attempt, also that of its commit or its time limit.

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import hashlib
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Protocol, get_args
 
@@ -66,10 +67,13 @@ class StoredQueue(Protocol):
 
     db: Database
     name: str
-    key: bytes
     keep_results_ms: int
     limits: messages.Declared | None
     policy: messages.Policy
+
+    @property
+    def key(self) -> bytes:
+        """The key that names it in commands."""
 
     @property
     def payloads(self) -> Payloads:
@@ -77,6 +81,14 @@ class StoredQueue(Protocol):
 
     async def counts(self) -> "Counts":
         """Return the numbers of jobs and workers."""
+
+
+def _digest(text: str | None, what: str) -> bytes:
+    if text is None:
+        return b""
+    if not isinstance(text, str) or not text:
+        raise UsageError(f"{what} must be None or text that is not empty, got {text!r}")
+    return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest().encode()
 
 
 async def _to_info(queue: StoredQueue, found: messages.Found) -> JobInfo:

@@ -1,7 +1,5 @@
 """A durable queue, as producers and operators use it."""
 
-import functools
-import hashlib
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
@@ -13,9 +11,10 @@ from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.objects.payloads import Payloads
-from quorate.services.queues.lookup import Counts, JobInfo, JobPage, find_job, list_jobs, wait_for_result
+from quorate.services.queues.lookup import Counts, JobInfo, JobPage, _digest, find_job, list_jobs, wait_for_result
 from quorate.services.queues.puts import send_put
 from quorate.services.queues.worker import Handler, Worker
+from quorate.services.scopes import stored_name, visible_names
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
 
@@ -75,14 +74,6 @@ def _to_ms(span: Span, what: str, least: float = 0.0) -> int:
     return round(to_seconds(span, what, least=least) * 1000)
 
 
-def _digest(text: str | None, what: str) -> bytes:
-    if text is None:
-        return b""
-    if not isinstance(text, str) or not text:
-        raise UsageError(f"{what} must be None or text that is not empty, got {text!r}")
-    return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest().encode()
-
-
 class Queue:
     """Jobs that run at least once. What they write through `job.tx` is applied exactly once.
 
@@ -123,7 +114,7 @@ class Queue:
         first_ms = _to_ms(backoff[0], "the first backoff", 0.001)
         self.db = db
         self.name = name
-        self.key = messages.HEADER_PREFIX + b"{%b}" % name.encode()
+        self._payloads_by_key: dict[bytes, Payloads] = {}
         self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
         limits = messages.Declared(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
         self.limits = limits if limit or group_limit else None
@@ -136,10 +127,21 @@ class Queue:
         )
         self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)
 
-    @functools.cached_property
+    @property
+    def _project_cluster(self) -> str:
+        return getattr(self.db, "_project_cluster", "")
+
+    @property
+    def key(self) -> bytes:
+        """The key that names it in commands."""
+        return b"%b{%b}" % (messages.HEADER_PREFIX, stored_name(self._project_cluster, self.name).encode())
+
+    @property
     def payloads(self) -> Payloads:
         """The payloads and results that are stored in chunks."""
-        return Payloads(self.db, self.key)
+        if (key := self.key) not in self._payloads_by_key:
+            self._payloads_by_key[key] = Payloads(self.db, key)
+        return self._payloads_by_key[key]
 
     async def put(
         self,
@@ -332,4 +334,5 @@ class Queue:
 
 async def queue_names(db: Database) -> list[str]:
     """Return the names of all queues that have been used."""
-    return [messages.name_of(item.key) async for item in db.scan(messages.HEADER_PREFIX)]
+    stored = [messages.name_of(item.key) async for item in db.scan(messages.HEADER_PREFIX)]
+    return visible_names(db._project_cluster, stored)

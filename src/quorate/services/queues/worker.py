@@ -22,6 +22,7 @@ from quorate.kernel.errors import (
 )
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
+from quorate.services.postponement import Postponed
 from quorate.services.queues.acknowledgements import Acknowledgements
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
 from quorate.services.queues.job import Job
@@ -39,8 +40,10 @@ Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 _IDLE_S_MAX: Final = 30.0
 # Jobs that are started in one turn of the loop. The tasks of more would cause garbage collections.
 _START_COUNT: Final = 64
-# For this time after a step, an acknowledgement waits for the other jobs of that step, so that short ones end together.
-_GATHER_S: Final = 0.005
+# Shortly after a step, an acknowledgement waits for the other jobs of that step, so that short ones end together. That
+# is worth about as much time as the further steps would take, within these bounds.
+_GATHER_S_MIN: Final = 0.01
+_GATHER_S_MAX: Final = 0.05
 # A job that was taken but has had no place for this time is left to other workers.
 _NEXT_S_MAX: Final = 0.25
 _UNOBSERVED: Final = contextlib.nullcontext()
@@ -279,6 +282,7 @@ class _Shift:
         free_count = worker.concurrency - len(self._tasks) + len(self._ending) + len(self._acknowledgements.waiting)
         if worker.threads.overseer is not None:
             free_count = min(free_count, worker.threads.overseer.left_count)
+        asked_at = self._loop.time()
         taken = await self._step(max(0, min(free_count, worker.concurrency) - len(self._next)))
         if taken is None:
             return
@@ -302,7 +306,8 @@ class _Shift:
                     await worker.wake.wait()
             self._is_resting = False
         if self._acknowledgements.waiting:
-            await self._gather([(one.id, self._number) for one in taken.deliveries], started_at + _GATHER_S)
+            gather_s = min(max(_GATHER_S_MIN, 2 * (started_at - asked_at)), _GATHER_S_MAX)
+            await self._gather([(one.id, self._number) for one in taken.deliveries], started_at + gather_s)
 
     async def _gather(self, started: list[tuple[int, int]], until: float) -> None:
         """Wait until some jobs have finished, or until a time of the loop."""
@@ -449,16 +454,21 @@ class _Shift:
         if (self._is_interrupted and not has_hung) or (job and job.is_cancelled):
             outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
             return
+        if job and isinstance(error, Postponed):
+            outcome.verdict = "conflict"  # the queue ignores it if the job was replaced
+            await error.hand_on(self._queue, job, delivery)
+            return
         is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
         outcome.verdict = "dropped" if is_dropped else "failed"
         outcome.error = _error_text(error)
-        log.warning(
-            "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
-        )
         if job and job._on_failure and not job._is_acknowledged:
             job.rollback()
             with contextlib.suppress(Exception, asyncio.CancelledError):  # the queue must still get the outcome
                 await job._on_failure(error)
+        if not (job and job._is_failure_logged):
+            log.warning(
+                "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
+            )
 
     async def _has_committed(self, job: Job[Any]) -> bool:
         """Return whether `tx` was applied. While the queue knows this worker, nothing else removes a running job."""

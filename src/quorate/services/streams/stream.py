@@ -8,6 +8,7 @@ from typing import Any, Final
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
+from quorate.services.scopes import stored_name
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import GroupCounts, StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
@@ -48,12 +49,20 @@ class Stream:
         self.name = check_name(name, "the name of a stream")
         if "}" in name:
             raise UsageError(f"the name of a stream must not contain '}}', got {name!r}")
-        self.prefix = f"quorate:stream:{{{name}}}:"
         self.partition_count = check_integer(partitions, "partitions", 1, PARTITION_COUNT_MAX)
         self._keep_ms = 0 if keep is None else round(1000 * to_seconds(keep, "keep", least=1))
         self._keep_ids_ms = round(1000 * to_seconds(keep_ids, "keep_ids", least=1))
         self._layout = b"%d %b" % (partitions, b"forever" if keep is None else b"limited")
         self._is_declared = False
+
+    @property
+    def _project_cluster(self) -> str:
+        return getattr(self.db, "_project_cluster", "")
+
+    @property
+    def prefix(self) -> str:
+        """The beginning of its keys."""
+        return f"quorate:stream:{{{stored_name(self._project_cluster, self.name)}}}:"
 
     async def declare(self) -> None:
         """Create the stream, as its first use does. Raise UsageError if it exists with other fixed settings."""

@@ -12,7 +12,7 @@ An attempt that is asked to end stays pending in the interpreter until it has en
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice, takewhile
 from operator import methodcaller
@@ -315,11 +315,11 @@ class Activation:
         for call, data in new:
             self._attempts[call].saved_progress = data
 
-    async def _read_progress(self, call: Call[Any]) -> bytes | None:
+    async def _read(self, *args: bytes) -> Any:
+        """Read, and repeat that during an outage. The end of the lease cancels this."""
         while True:
             with contextlib.suppress(*OUTAGES):
-                data: bytes | None = await self._records.read(b"HGET", self._progress, call.path.encode())
-                return data
+                return await self._records.read(*args)
             await asyncio.sleep(RETRY_S)
 
     async def _read_inbox(self) -> None:
@@ -440,7 +440,7 @@ class Activation:
                 self._records.save(tx, info, self._info)
                 if info.has_ended:
                     tx.execute(*self._job._acknowledgement)
-            await self._commit(tx)
+            await self._commit(tx, rows)
         if info is not None:
             self._info, self._job._is_acknowledged = info, info.has_ended
             self.on_status(info)
@@ -453,11 +453,17 @@ class Activation:
         """Do what `_commit` does for a transaction that only appends. Return False if the cluster refuses that."""
         executor, (name, epoch) = self._db.executor, self._job.held.hold
         args = [b"QUORATE.EXTEND", name, b"%d" % epoch, self._history, b"%d" % self._run.version, self._inbox, *rows]
+        is_in_doubt = False
         while executor.env.clock.now() >= self._records.refused_until_ns:
             try:
                 self._run.version, self._inbox_head = await executor.write(args)
             except OUTAGES:
+                is_in_doubt = True
                 await asyncio.sleep(RETRY_S)
+            except Conflict:
+                if is_in_doubt and await self._maybe_adopt(rows):
+                    return True
+                raise
             except Refused:  # it has an older format, or the user may not use the command
                 self._records.refused_until_ns = executor.env.clock.now() + _REFUSED_FOR
             else:
@@ -485,23 +491,37 @@ class Activation:
         tx.execute("LMOVE", self._history, self._history, "RIGHT", "RIGHT")
 
     async def _has_history_changed(self) -> bool:
-        while True:
-            with contextlib.suppress(*OUTAGES):
-                [version] = await self._db.executor.read([b"QUORATE.VERSIONS", self._history], "linearizable")
-                return bool(version != self._run.version)
-            await asyncio.sleep(RETRY_S)
+        [version] = await self._read(b"QUORATE.VERSIONS", self._history)
+        return bool(version != self._run.version)
 
-    async def _commit(self, tx: Transaction) -> None:
+    async def _commit(self, tx: Transaction, rows: Sequence[bytes] = ()) -> None:
         """Apply a transaction, and repeat it during an outage. The end of the lease cancels this."""
         tx.expect(self._history, self._run.version)
         tx.execute("QUORATE.VERSIONS", self._history)
         tx.execute("LINDEX", self._inbox, 0)
+        is_in_doubt = False
         while True:
-            with contextlib.suppress(*OUTAGES):
+            try:
                 *_, [self._run.version], self._inbox_head = await tx.commit()
-                self.on_answer()
-                return
-            await asyncio.sleep(RETRY_S)
+            except OUTAGES:
+                is_in_doubt = True
+                await asyncio.sleep(RETRY_S)
+                continue
+            except Conflict:
+                if not (is_in_doubt and await self._maybe_adopt(rows)):
+                    raise
+            self.on_answer()
+            return
+
+    async def _maybe_adopt(self, rows: Sequence[bytes]) -> bool:
+        """Continue after a request without an answer, if it was applied. A new activation would interrupt all steps."""
+        [version] = await self._read(b"QUORATE.VERSIONS", self._history)
+        added = await self._read(b"LRANGE", self._history, b"%d" % self._run.saved_count, b"-1")
+        if version <= self._run.version or added != list(rows) or not self._job.held.remaining:
+            return False
+        self._run.version = version
+        self._inbox_head = await self._read(b"LINDEX", self._inbox, b"0")
+        return True
 
     async def _checkpoint(self, tx: Transaction) -> None:
         """Store the new events, in several transactions if they are large. Then run the steps that they start."""
@@ -539,8 +559,10 @@ class Activation:
         if status != "running" and (status != "paused" or events or self._interpreter.defect):
             info = msgspec.structs.replace(self._info, status=status, result=result or NULL, error=error)
             await self._append(tx, batch, info)
+        elif batch or not tx.is_empty:
+            await self._append(tx, batch)
         else:
-            await (self._append(tx, batch) if batch or not tx.is_empty else self._read_inbox())
+            self._inbox_head = await self._read(b"LINDEX", self._inbox, b"0")
 
     def _launch(self, call: Call[Any], conflicted: _Running | None = None) -> None:
         """Run an attempt, or repeat one whose transaction had a conflict."""
@@ -550,7 +572,7 @@ class Activation:
                 await running.contender.wait(conflicted.tx)
                 running.pulse.inherited = conflicted.pulse.inherited
             elif call._attempt > 1:
-                running.pulse.inherited = await self._read_progress(call)
+                running.pulse.inherited = await self._read(b"HGET", self._progress, call.path.encode())
             running.has_begun = True
             running.pulse.attempt.hang_key, running.pulse.attempt.held = self._hang_key(call), self._job.held
             run, path = self._info.address, call.path

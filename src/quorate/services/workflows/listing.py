@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 from quorate.client import Database
 from quorate.common import queue_messages
 from quorate.kernel.errors import UsageError
+from quorate.services.scopes import visible_names
 from quorate.services.values import Span, check_integer, to_seconds
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import RunInfo, Status
@@ -146,7 +147,8 @@ def _to_position(cursor: str | None) -> bytes:
 
 async def _records_of(db: Database, workflow: AnyWorkflow | str | None) -> dict[str, Records]:
     if workflow is None:
-        names = [item.key[len(_QUEUES) : -1].decode() async for item in db.scan(_QUEUES)]
+        stored = [queue_messages.name_of(item.key) async for item in db.scan(_QUEUES)]
+        names = [name.removeprefix("workflow.") for name in visible_names(db._project_cluster, stored)]
     else:
         names = [name_of(workflow)]
     return {name: Records(db, name) for name in names}

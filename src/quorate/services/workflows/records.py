@@ -85,10 +85,12 @@ class Records:
     def __init__(self, db: Database, workflow: str) -> None:
         tag = f"workflow.{check_workflow_name(workflow)}"
         self.db = db
-        self.prefix = f"{_PREFIX}{{{tag}}}:"
         self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
-        self.payloads = self.queue.payloads = Payloads(db, self.queue.key, self._blobs_of)
-        self.index = Index(workflow)
+        key = self.queue.key
+        stored_tag = messages.name_of(key)
+        self.prefix = f"{_PREFIX}{{{stored_tag}}}:"
+        self.payloads = self.queue._payloads_by_key[key] = Payloads(db, key, self._blobs_of)
+        self.index = Index(stored_tag.removeprefix("workflow."))
         # Until this time steps are recorded by transactions, because the cluster has refused QUORATE.EXTEND.
         self.refused_until_ns = 0
 

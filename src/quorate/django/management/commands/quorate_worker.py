@@ -11,6 +11,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 from quorate.kernel.errors import QuorateError
 from quorate.runtime import unblock_output
+from quorate.workers.default_log import log_by_default
 from quorate.workers.supervisor import WorkerOptions, run_workers
 
 
@@ -42,7 +43,7 @@ class Command(BaseCommand):
         if not 0 <= grace <= 86_400:
             raise CommandError(f"--grace must be from 0 to 86,400 seconds, got {grace:g}")
         unblock_output()
-        logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        log_by_default("%(asctime)s %(levelname)s %(name)s: %(message)s")
         logging.getLogger("quorate.worker").setLevel(logging.INFO)
         os.environ["QUORATE_DJANGO_WORKER"] = json.dumps([backend, queue])
         os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)  # manage.py may be in another directory, or extend it

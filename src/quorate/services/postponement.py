@@ -1,0 +1,39 @@
+"""Leaves a job to other workers without using an attempt.
+
+A job that is given back keeps its place, and is offered again within 50 ms. Many of them would keep a worker from all
+later jobs. So the job is replaced by a delayed copy, which takes over its key in the same commit. A copy has no
+history, and does not own a large payload. Jobs with one of these are only given back.
+"""
+
+import asyncio
+import contextlib
+from typing import Any, Final
+
+import msgspec
+
+from quorate.common import queue_messages as messages
+from quorate.kernel.errors import QuorateError
+from quorate.services.queues.job import Job
+from quorate.services.queues.lookup import StoredQueue, _digest
+
+_PAUSE_S: Final = 0.1
+
+
+class Postponed(Exception):
+    """Raised by the handler of a service, for a job with a key and without a turn or group."""
+
+    def __init__(self, *, key: str, priority: int, delay_s: float) -> None:
+        super().__init__(key)
+        self._copy = messages.NewJob(b"", round(delay_s * 1000), _digest(key, "key"), priority=priority)
+
+    async def hand_on(self, queue: StoredQueue, job: Job[Any], delivery: messages.Delivery) -> None:
+        """Replace the job if that is possible. In any case, the worker then gives this delivery back."""
+        with contextlib.suppress(QuorateError, asyncio.CancelledError):
+            if not job._is_first or messages.from_reference(delivery.payload):
+                await asyncio.sleep(_PAUSE_S)
+                return
+            copy = msgspec.structs.replace(self._copy, payload=delivery.payload, traceparent=delivery.traceparent)
+            put = msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [copy]))
+            async with queue.db.transaction(while_held=job.held) as tx:
+                tx.execute("QUORATE.QPUTAGAIN", queue.key, put, b"")
+                tx.execute(*job._acknowledgement)

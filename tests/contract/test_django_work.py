@@ -1,0 +1,69 @@
+"""What a Django project can expect of its workers, with its rows in the cluster or in PostgreSQL."""
+
+import pytest
+
+import quorate.sync
+from quorate.services.workflows import workflow
+from tests.contract.postgresql.server import new_database
+from tests.contract.test_django import PROBE, Project, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+
+@workflow
+async def trip(city: str) -> None:
+    pass
+
+
+@pytest.fixture(params=["cluster", "postgresql"])
+def project(request, tmp_path):
+    project = Project(PROBE, "worker_settings", f"quorate:///app?directory={tmp_path / 'data'}", tmp_path)
+    if request.param == "cluster":
+        yield project
+        return
+    with new_database() as project.environment["PROBE_POSTGRESQL"]:
+        yield project
+
+
+def test_the_cases_pass_and_leave_real_work_alone(project, tmp_path):
+    def stored(db):
+        return [item for item in db.scan("quorate:") if any(name in item.key for name in (b"mails", b"news", b"trip"))]
+
+    with quorate.sync.open(tmp_path / "data") as db:
+        db.queue("mails").put("real")
+        db.stream("news").append("real")
+        db.start(trip, "real", id="1")
+        before = stored(db)
+
+    assert "Ran 5 tests" in project.run("test", "probe.worker_cases")
+
+    with quorate.sync.open(tmp_path / "data") as db:
+        assert stored(db) == before
+
+
+def test_tasks_of_a_shell_are_real_and_a_worker_logs_each_once_with_few_entries(shared_cluster, tmp_path):
+    """The variables are those of another cluster. The site ignores them, so the worker must too."""
+    project = Project(PROBE, "worker_settings", f"{shared_cluster.url}/app", tmp_path)
+    project.environment |= {"QUORATE_USER": "other", "QUORATE_PASSWORD": "other"}
+    project.shell("""if True:
+        from django.db import transaction
+        from django.test.utils import setup_test_environment
+        from probe import tasks
+        setup_test_environment()
+        with transaction.atomic():
+            tasks.divide.enqueue(0)
+            list(map(tasks.echo.enqueue, range(400)))""")
+
+    with quorate.sync.connect(shared_cluster.url) as db:
+        queue = db.queue("app:default")
+        assert queue.counts().ready == 401
+        before = shared_cluster.wait_for_leader().status()["commit_index"]
+        with project.start("django", "quorate_worker", "--queue=default") as worker:
+            wait_until(lambda: queue.counts().done == 400)
+            entry_count = shared_cluster.wait_for_leader().status()["commit_index"] - before
+            worker.terminate()
+            worker.wait(120)
+
+    assert worker.text().count("state=SUCCESSFUL") == 400
+    assert worker.text().count("return 1 / by") == 1
+    assert entry_count / 400 <= 0.3
