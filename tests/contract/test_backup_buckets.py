@@ -139,6 +139,7 @@ def mc(tmp_path, monkeypatch):
     log_in(monkeypatch, address)
     env = os.environ | {"MINIO_ROOT_USER": "admin", "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off"}
     env |= {"MINIO_UPDATE": "off", "MC_HOST_own": f"http://admin:{SECRET}@{address}", "HOME": str(tmp_path)}
+    env["MINIO_PROMETHEUS_AUTH_TYPE"] = "public"
     words = [program("minio", package="minio-server"), "server", "--quiet", "--address", str(address), tmp_path / "s3"]
     with subprocess.Popen(words, env=env) as server:
         try:

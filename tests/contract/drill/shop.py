@@ -54,10 +54,10 @@ class Review(models.Model):
 
 def order(_request, name):
     with transaction.atomic():
-        Order.objects.create(name=name)
+        created = Order.objects.create(name=name)
         Product.objects.update(sold=models.F("sold") + 1)
     cache.set(name, 1, timeout=None)
-    return HttpResponse()
+    return HttpResponse(str(created.pk))
 
 
 urlpatterns = [path("order/<name>", order)]
@@ -67,11 +67,12 @@ def load():
     client = Client()
     for number in itertools.count():
         try:
-            assert client.post(f"/order/{os.getpid()}-{number}").status_code == 200
+            response = client.post(f"/order/{os.getpid()}-{number}")
+            assert response.status_code == 200
         except Exception as error:
             print("failed", time.time(), repr(error), flush=True)
         else:
-            print("ordered", time.time(), f"{os.getpid()}-{number}", flush=True)
+            print("ordered", time.time(), f"{os.getpid()}-{number}", response.content.decode(), flush=True)
         time.sleep(0.1)
 
 
@@ -91,11 +92,6 @@ match sys.argv[2:]:
         with connection.schema_editor() as editor:
             editor.create_model(Review)
         Review.objects.bulk_create(Review(text=line.strip()) for line in sys.stdin)
-    case ["check"]:
-        names = set(sys.stdin.read().split())
-        assert not names - set(Order.objects.values_list("name", flat=True))
-        assert not names - set(cache.get_many(names))
-        assert (Product.objects.get().sold, Review.objects.count()) == (Order.objects.count(), 100)
     case _:
         threading.Thread(target=load, daemon=True).start()
         sys.stdin.read()
