@@ -1,11 +1,15 @@
 """The result of a proof, and its text."""
 
+import os
 import sys
 import textwrap
 import warnings
 from collections import Counter
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, Literal, NamedTuple
+
+from quorate.lab.prove.card_page import render_card
 
 _STORY_LINE_COUNT_MAX: Final = 30
 
@@ -41,6 +45,8 @@ class Card:
     _remarks: list[tuple[str, str]] = field(default_factory=list, init=False, repr=False)
     # The work and the values that the verdict does not cover.
     _left_out: list[str] = field(default_factory=list, init=False, repr=False)
+    # The two steps of the failing run that race.
+    _blamed: list[int] = field(default_factory=list, init=False, repr=False)
     # The limit on switches, if it has excluded an order.
     _switch_count_max: int | None = field(default=None, init=False, repr=False)
 
@@ -61,13 +67,31 @@ class Card:
             warnings.showwarning(warning, UserWarning, caller.f_code.co_filename, caller.f_lineno)
 
     def _headline(self) -> str:
-        line = f"{self.target} ({self.kind}): {self.verdict}"
+        return f"{self.target} ({self.kind}): {self._full_verdict()}"
+
+    def _full_verdict(self) -> str:
         if self.verdict != "held" or self._switch_count_max is None:
-            return line
-        return f"{line} up to {self._switch_count_max} {'switch' if self._switch_count_max == 1 else 'switches'}"
+            return self.verdict
+        return f"held up to {self._switch_count_max} {'switch' if self._switch_count_max == 1 else 'switches'}"
 
     def summary(self) -> str:
         """Return the card without the failing run."""
+        lines = [self._headline()]
+        for label, text in self._rows():
+            first, *rest = textwrap.wrap(text, 108) if label in ("cure", "note", "left out") else [text]
+            lines += [f"  {label:<10}{first}", *(f"{'':<12}{part}" for part in rest)]
+        return "\n".join(lines)
+
+    def write_html(self, path: str | os.PathLike[str]) -> None:
+        """Write a page that shows the card, and the requests of the failing run side by side."""
+        rows = self._rows()
+        _, schedule, story = next(iter(self.refuted.values()), Refutation("", "", []))
+        if schedule:
+            rows.append(("replay", f"schedule={schedule!r}"))
+        page = render_card(f"{self.target} ({self.kind})", self._full_verdict(), rows, story, self._blamed)
+        Path(path).write_text(page, encoding="utf-8")
+
+    def _rows(self) -> list[tuple[str, str]]:
         faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items())) or "no"
         rows = [
             (
@@ -83,12 +107,9 @@ class Card:
                 rows.append(("open", claim))
             else:
                 rows.append(("held", f"{claim} ({_runs(count)})") if count else ("untested", claim))
-        for label, text in [*self._remarks, *(("left out", one) for one in self._left_out)]:
-            parts = textwrap.wrap(text, 108) if label in ("cure", "note", "left out") else [text]
-            rows += [("" if index else label, part) for index, part in enumerate(parts)]
+        rows += [*self._remarks, *(("left out", one) for one in self._left_out)]
         rows += [("unreached", ", ".join(self.unreached)), ("UNKNOWN", self.obstacle)]
-        lines = [f"  {label:<10}{text}" for label, text in rows if text]
-        return "\n".join([self._headline(), *lines])
+        return [(label, text) for label, text in rows if text]
 
     def __str__(self) -> str:
         if not self.refuted:

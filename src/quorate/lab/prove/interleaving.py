@@ -388,6 +388,9 @@ class Interleaving:
             or point.kind == "end"
         ):
             await self._come_to_rest(_BLOCKED_S)
+        for other in self._actors:  # it may have got one lock in this step, and now wait for the next
+            if other.state == "inside" and other.point.access.conflicts_with(self._access):
+                self._access.add(other.point.access)
         if not point.is_done:
             self._access.add(point.access)
             self._access.writes.update([SERVICES] if point.kind == "call" else [])

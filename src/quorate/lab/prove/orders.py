@@ -11,10 +11,13 @@ Source: Abdulla, Aronis, Jonsson and Sagonas, "Optimal Dynamic Partial Order Red
 """
 
 import heapq
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple, TypeAlias
+
+from quorate.lab.prove.row_sets import RowFilter, RowImage
 
 Order: TypeAlias = tuple[str, ...]
 
@@ -27,16 +30,31 @@ class Access:
     writes: set[str] = field(default_factory=set)
     # The sequences from which it takes ids. It also reads them; `RaceSearch` decides whether it writes them.
     draws: set[str] = field(default_factory=set)
+    # For names that stand for many rows: the rows that it reads, and those that it writes. Two writes of a row
+    # conflict because each also looks for the lock of that row.
+    filters: defaultdict[str, set[RowFilter]] = field(default_factory=lambda: defaultdict(set))
+    images: defaultdict[str, set[RowImage]] = field(default_factory=lambda: defaultdict(set))
 
     def add(self, other: "Access") -> None:
         """Include another one."""
         self.reads |= other.reads
         self.writes |= other.writes
         self.draws |= other.draws
+        for name, filters in other.filters.items():
+            self.filters[name] |= filters
+        for name, images in other.images.items():
+            self.images[name] |= images
 
     def sees(self, earlier: "Access") -> bool:
         """Return whether it may depend on what an earlier one has written."""
-        return not (earlier.writes.isdisjoint(self.reads) and earlier.writes.isdisjoint(self.writes))
+        if not (earlier.writes.isdisjoint(self.reads) and earlier.writes.isdisjoint(self.writes)):
+            return True
+        return any(
+            wanted.matches(row)
+            for name, rows in earlier.images.items()
+            for wanted in self.filters.get(name, ())
+            for row in rows
+        )
 
     def conflicts_with(self, other: "Access") -> bool:
         """Return whether the order of the two may matter."""

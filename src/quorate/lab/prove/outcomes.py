@@ -5,6 +5,7 @@ import datetime as dt
 import decimal
 import enum
 import re
+import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,6 +16,8 @@ import quorate.sql
 from quorate.api import SyncDatabase
 from quorate.lab.prove.decoding import decoded
 from quorate.lab.prove.fixtures import user_keys
+from quorate.lab.prove.templates import ID_SHIFT
+from quorate.sql.typed.sequences import TABLE as SEQUENCES
 from quorate.sqlcore import quoted
 
 KEY_READS: Final = {
@@ -26,6 +29,7 @@ KEY_READS: Final = {
     "stream": [b"XLEN"],
 }
 _DEPTH_MAX: Final = 6
+_FIRST_RANK: Final = 200
 _ATOMS: Final = (
     str,
     bytes,
@@ -172,14 +176,14 @@ class Stored:
 
     def __init__(self, db: SyncDatabase) -> None:
         self.entries: list[tuple[str, str, str]] = []
+        self.rows: dict[str, list[dict[str, object]]] = {}
         # For each database and table, the `ids` of `row_record`.
         self._ids: dict[tuple[str, str], dict[str, tuple[str, int]]] = {}
         for name, sql, tables in _databases(db):
-            self.entries += sql.execute(
-                "SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND type != 'index'"
-            )
+            self.entries += sql.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL")
             last = {}
             for table in tables:
+                self.rows[table.lower()] = _rows_of(sql, table)
                 keys = sql.execute("SELECT name, lower(type) FROM pragma_table_info(?) WHERE pk", [table]).fetchall()
                 if [kind for _, kind in keys] == ["integer"]:
                     query = f"SELECT coalesce(max({quoted(keys[0][0])}), 0) FROM {quoted(table)}"
@@ -194,9 +198,7 @@ class Stored:
         """Yield all rows and keys, and the number of jobs that wait in each queue."""
         for name, sql, tables in _databases(db):
             for table in tables:
-                rows = sql.execute(f"SELECT * FROM {quoted(table)}")
-                for row in rows:
-                    values = {column[0]: value for column, value in zip(rows.description or (), row, strict=True)}
+                for values in _rows_of(sql, table):
                     yield row_record(table, values, self._ids.get((name, table), {}))
         for key in user_keys(db):
             yield stored_key_record(key, db.execute)
@@ -204,6 +206,23 @@ class Stored:
             counts = db.queue(name).counts()
             if count := counts.ready + counts.delayed + counts.blocked:
                 yield Record.of(f"queue {name}", {"jobs": count})
+
+
+def _rows_of(sql: quorate.sql.Database, table: str) -> list[dict[str, object]]:
+    rows = sql.execute(f"SELECT * FROM {quoted(table)}")
+    names = [column[0] for column in rows.description or ()]
+    return [dict(zip(names, row, strict=True)) for row in rows]
+
+
+def shift_sequences(db: SyncDatabase) -> None:
+    """Advance each sequence that has room, by a multiple of ID_SHIFT that the ids of no table have."""
+    for _, sql, _ in _databases(db):
+        if sql.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", [SEQUENCES]).fetchall():
+            for rank, (name,) in enumerate(sql.execute(f"SELECT name FROM {SEQUENCES}").fetchall(), _FIRST_RANK):
+                query = f"UPDATE {SEQUENCES} SET last = last + ?1 WHERE name = ?2 AND last + 2 * ?1 < highest"
+                sql.execute(query, [rank * ID_SHIFT, name])
+            sql.execute("COMMIT")
+            time.sleep(0.2)  # it releases the database lock
 
 
 def _databases(db: SyncDatabase) -> Iterator[tuple[str, quorate.sql.Database, list[str]]]:

@@ -20,6 +20,7 @@ from quorate.client import RemoteExecutor
 from quorate.common.sql_errors import CommitUnknown
 from quorate.kernel.errors import TimedOut, UsageError
 from quorate.lab.prove.orders import Access
+from quorate.lab.prove.statement_texts import with_parameters
 from quorate.lab.prove.statements import Reading, Tables
 from quorate.sim import _is_own_code, _running_incarnation
 from quorate.sql import Database, dbapi
@@ -38,6 +39,15 @@ _PLUMBING: Final = (
     "quorate.django.locations",
     "quorate.django.tasks.runner",
 )
+# These packages only pass a statement or a call on, so the line that has made it is further out.
+_CARRIERS: Final = tuple(
+    f"{name}."
+    for name in (
+        *("quorate", "psycopg", "psycopg2", "psycopg_pool", "sqlalchemy", "sqlmodel", "asgiref"),
+        *("redis", "valkey", "django_redis", "celery", "django_tasks", "django.tasks"),
+        *("django.db", "django.core", "django.utils", "django.shortcuts", "django.dispatch", "django.template"),
+    )
+)
 _LOCK_COMMANDS: Final = (b"QUORATE.TAKE", b"QUORATE.RENEW", b"QUORATE.RELEASE", b"QUORATE.ATEND")
 _FOREIGN: Final = "uses a connection or an object of a client that another process has opened; open it in the request"
 
@@ -49,12 +59,18 @@ class Point:
     kind: Literal["statement", "call", "outside", "start", "end"]
     text: str
     access: Access = field(default_factory=Access)
+    # The innermost line of the application, and the line that has made it, which may be in an installed package.
     place: str = ""
+    line: str = ""
     # What it does, such as "select" or "update", and to which tables or keys.
     verb: str = ""
     subjects: set[str] = field(default_factory=set)
-    # For an update: the condition that selects its rows, with its values.
-    condition: str = ""
+    # For a statement: its text with its parameters, its access without the end of its transaction, and whether that
+    # transaction is still open after it.
+    bound_text: str = ""
+    own_access: Access = field(default_factory=Access)
+    is_in_transaction: bool = False
+    is_serializable: bool = False
     # The tables, as (database, table), and the keys whose changes it has made visible.
     committed: set[tuple[str, str] | bytes] = field(default_factory=set)
     # Whether it writes in the transaction of a job or step.
@@ -110,6 +126,23 @@ def own_place() -> str:
     return ""
 
 
+def _package_place() -> str:
+    """Return the line of an installed package that makes a call, or "" if the application makes it."""
+    for frame, line in traceback.walk_stack(sys._getframe()):
+        module = frame.f_globals.get("__name__", "")
+        path = frame.f_code.co_filename
+        if module == "quorate.sim.scheduler" or _is_own_code(path):
+            break
+        if (
+            module
+            and not f"{module}.".startswith(_CARRIERS)
+            and module.partition(".")[0] not in sys.stdlib_module_names
+        ):
+            folders = (frame.f_globals.get("__package__") or "").split(".")
+            return f"{os.path.join(*folders, os.path.basename(path))}:{line}"
+    return ""
+
+
 def _awaiting_place() -> str:
     """Return the line at which a coroutine waits, for the statement that a library runs for it in another thread."""
     place, process = "", _running_incarnation()
@@ -139,8 +172,9 @@ class Points(contextlib.ExitStack):
         self.watcher: Watcher | None = None
         self.tables = Tables()
         self._transactions: dict[object, _Transaction] = {}
-        for name in ("execute", "executemany", "executescript"):
-            self.wrap(dbapi.Cursor, name, self._execute)
+        self.wrap(dbapi.Cursor, "execute", self._execute)
+        for name in ("executemany", "executescript"):
+            self.wrap(dbapi.Cursor, name, lambda call, cursor, text, *_: self._execute(call, cursor, text))
         self.wrap(
             Database, "_run", lambda call, sql, text: call() if _is_joined(sql) else self._statement(call, sql, text)
         )
@@ -198,12 +232,20 @@ class Points(contextlib.ExitStack):
         if current_point() or self.watcher is None or not self.watcher.is_watching():
             return call()
         point.place = own_place() or _awaiting_place()
+        point.line = _package_place() or point.place
         with _within(point), self.watcher.around(point):
             try:
                 return call()
             except Exception as error:
                 point.error = "" if isinstance(error, StopAsyncIteration) else type(error).__name__
                 raise
+
+    def account(self, point: Point, read: Reading, ending: Access, *, has_snapshot: bool, has_level: bool) -> None:
+        """Add the accesses of a statement to its point and to the end of its transaction; see `Tables.accesses`."""
+        now, later = self.tables.accesses(read, has_snapshot=has_snapshot, has_level=has_level)
+        point.own_access = now
+        point.access.add(now)
+        ending.add(later)
 
     def end_work(self, tx: Any, point: Point) -> None:
         """Visit the end of a job or step, at which its transaction commits."""
@@ -222,9 +264,20 @@ class Points(contextlib.ExitStack):
     def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:
         if not isinstance(cursor.connection, Database) or not isinstance(text, str):
             return call()
-        return self._statement(
-            call, cursor.connection, text, Reading.of(text, values, cursor.connection._lexical_rules)
-        )
+        if current_point():
+            return call()
+        rules = cursor.connection._lexical_rules
+        reading = Reading.of(text, values, rules)
+
+        def run() -> T:
+            result = call()
+            if reading.verb == "insert" and cursor.connection._driver and cursor._next_row is not None:
+                rest = list(cursor._rows)
+                cursor._rows = iter(rest)
+                self.tables.learn_ids(reading, [cursor._next_row, *rest])
+            return result
+
+        return self._statement(run, cursor.connection, text, reading, with_parameters(text, values, rules))
 
     def _close(self, call: Callable[[], T], sql: Any) -> T:
         if sql._refusal is None and sql._file in self._transactions and not _is_joined(sql):
@@ -236,7 +289,9 @@ class Points(contextlib.ExitStack):
         reading = Reading("select", set()) if sql._driver else Reading("begin", {"immediate"})
         return self._statement(call, sql, "adds a job or a run to its transaction", reading)
 
-    def _statement(self, call: Callable[[], T], sql: Any, text: str, reading: Reading | None = None) -> T:
+    def _statement(
+        self, call: Callable[[], T], sql: Any, text: str, reading: Reading | None = None, bound_text: str = ""
+    ) -> T:
         if current_point() or sql._refusal is not None:
             return call()
         self._check_own(sql._file.session.runner)
@@ -244,18 +299,19 @@ class Points(contextlib.ExitStack):
         own = self._transactions.setdefault(sql._file, _Transaction())
         own.began_with_savepoint |= read.verb == "savepoint" and not sql.in_transaction
         level = driver and (driver.tx or driver).level
-        has_snapshot = level != "read committed" and (sql.in_transaction or is_joined or read.verb != "select")
-        now, later = self.tables.accesses(read, has_snapshot=has_snapshot, has_level=bool(level))
+        may_begin = read.verb != "select" and (sql.isolation_level is not None or read.tree is None or not level)
+        has_snapshot = level != "read committed" and (sql.in_transaction or is_joined or may_begin)
         subjects = {read.target} if read.target else self.tables.of(read)
-        point = Point("statement", text, now, verb=read.verb, subjects=subjects, condition=read.condition)
+        point = Point("statement", text, verb=read.verb, subjects=subjects, bound_text=bound_text)
+        point.is_serializable = level == "serializable" and sql.in_transaction
         is_end = read.verb in ("commit", "rollback", "release")
         is_idle = is_end and not (own.ending.writes or own.ending.reads)
         if read.is_local or is_idle or (read.verb == "release" and not own.began_with_savepoint):
             with _within(point):
                 return call()
-        own.ending.add(later)
 
         def run() -> T:
+            self.account(point, read, own.ending, has_snapshot=has_snapshot, has_level=bool(level))
             has_failed = True
             try:
                 result, has_failed = call(), False
@@ -266,8 +322,10 @@ class Points(contextlib.ExitStack):
                 return result
             finally:
                 has_ended = not is_joined and (sql._refusal is not None or not sql.in_transaction)
+                point.is_in_transaction = not has_ended
+                self.account(point, read, own.ending, has_snapshot=has_snapshot, has_level=bool(level))
                 if has_ended or has_failed or is_end:
-                    now.add(own.ending)
+                    point.access.add(own.ending)
                 if has_ended:
                     self._transactions.pop(sql._file, None)
                     point.committed = set() if has_failed or read.verb == "rollback" else own.changed

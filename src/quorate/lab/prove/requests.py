@@ -17,7 +17,7 @@ from quorate.kernel.errors import UsageError
 from quorate.lab.prove.bounds import RaceSearch
 from quorate.lab.prove.card import Card, Refutation
 from quorate.lab.prove.comparison import Comparison, Observation, Reference
-from quorate.lab.prove.cures import explain, shown, title_of
+from quorate.lab.prove.cures import crash_cure, explain, find_race, shown, title_of
 from quorate.lab.prove.fixtures import Fixtures
 from quorate.lab.prove.forks import Missing, NoVerdict, in_child
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
@@ -36,10 +36,6 @@ REAL_S_MAX: Final = 300
 # Three requests have this many serial orders.
 _RECHECK_COUNT_MAX: Final = 6
 
-_CRASH_CURE: Final = (
-    "commit the writes and their tasks in one transaction; "
-    "make what may be repeated check a unique key, and pass that key to outside systems"
-)
 _COUNTED_ONLY: Final = {"mock": "the arguments of the mock", "queue": "the jobs that still wait in the queue"}
 _LOOSE: Final = {"token": "tokens are renamed in", "time": "times may differ by the duration of a run in"}
 Request = Callable[..., object]
@@ -221,18 +217,21 @@ class _Proof:
             wrong = self._compare(trace, serial) if SERIAL in self._card.tested else {}
             schedule = ",".join(f"{actor}x{len(list(steps))}" for actor, steps in groupby(trace.order))
             if self._judge(trace, wrong, schedule):
-                units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
-                is_serial = len(units) == len(set(units))
-                self._card._remarks += (
-                    [("note", "this order is serial, so the failure needs no race")]
-                    if is_serial
-                    else explain(trace.events, wrong)
-                )
+                self._explain(trace, wrong)
                 return
             if plan is None:
                 orders.learn(beginning, trace.moves)
         if orders.is_cut:
             self._card._switch_count_max = self._scenario.switches
+
+    def _explain(self, trace: Trace, wrong: dict[str, str]) -> None:
+        units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
+        if len(units) == len(set(units)):
+            self._card._remarks.append(("note", "this order is serial, so the failure needs no race"))
+        elif pair := find_race(trace.events, wrong):
+            self._card._remarks += explain(pair, trace.events)
+            told = [one for one in trace.events if one.point.text or one.remark]
+            self._card._blamed = [index for index, one in enumerate(told) if one is pair.first or one is pair.second]
 
     def _serial_orders(self) -> Iterator[Order]:
         """Add each order of whole requests and tasks to the references, and yield its beginning."""
@@ -303,7 +302,9 @@ class _Proof:
                 has_vanished = may_vanish and not self._comparison.differences(self._observe(trace), untouched)
                 wrong = {} if has_vanished else self._compare(trace, iter(()))
             if self._judge(trace, wrong, f"{name}@{index}"):
-                self._card._remarks.append(("cure", _CRASH_CURE))
+                self._card._remarks.append(
+                    ("cure", crash_cure(calm.events, calm.order[index], has_retry=self._scenario.retry))
+                )
                 return
 
     def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
@@ -391,4 +392,4 @@ def _story(trace: Trace) -> Iterator[tuple[float, str, str, str]]:
         if remark:
             text = f"waits: {shown(point)}" if remark == "waits" else f"FAULT: {FAULTS[remark]}"
         if text:
-            yield 0.0, title_of(actor), point.place, text
+            yield 0.0, title_of(actor), point.line, text

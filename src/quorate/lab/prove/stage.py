@@ -31,7 +31,7 @@ from quorate.lab.prove.django_tasks import DjangoTasks
 from quorate.lab.prove.escapes import refuse_escapes, refuse_files, refuse_shared_objects
 from quorate.lab.prove.fixtures import Fixtures, instances
 from quorate.lab.prove.forks import Missing, NoVerdict
-from quorate.lab.prove.outcomes import Stored
+from quorate.lab.prove.outcomes import Stored, shift_sequences
 from quorate.lab.prove.patching import when_imported
 from quorate.lab.prove.points import Points, has_django
 from quorate.lab.prove.real.access import RealAccess
@@ -41,6 +41,7 @@ from quorate.lab.prove.statements import Tables
 from quorate.lab.prove.templates import ID_SHIFT
 from quorate.server import Storage
 from quorate.sim import DiskPolicy, Host, LinkPolicy, SimulationError, TCPPolicy, World, _running_incarnation, patched
+from quorate.sql.typed.sequences import TABLE as SEQUENCES
 from quorate.workers.app import App
 from quorate.workers.connection import Connection
 
@@ -156,8 +157,12 @@ class Stage:
         refuse_escapes(self.points, drivers=("psycopg", "psycopg2"))  # now the project is imported
         for refuse in (refuse_files, refuse_shared_objects):
             refuse(self.points)
-        entries = [entry for schema in self.servers.links.schemas.values() for entry in schema.entries]
-        self.points.tables = Tables([*self.stored.entries, *entries])
+        entries = list(self.stored.entries)
+        rows = dict(self.stored.rows)
+        for keeper, schema in self.servers.links.schemas.items():
+            entries += schema.entries
+            rows |= keeper.first_rows()
+        self.points.tables = Tables(entries, rows)
         opened = {id(one): one for one in instances(SyncDatabase) if id(one) not in self._fixtures.clients}
         self._fixtures.clients |= opened
         self._fixtures.copied |= opened.keys()
@@ -185,6 +190,8 @@ class Stage:
     def shift(self) -> None:
         """Change the clocks, the ids of new rows, and the random numbers of SQLite."""
         self.shift_ns = _SHIFT
+        if any(table == SEQUENCES for _, table, _ in self.stored.entries):
+            self.call("sequences", lambda: shift_sequences(shared_client(URL)))
         apsw.randomness(ID_SHIFT)
         coordinator = pkgutil.resolve_name("quorate.server.sql.coordinator:Coordinator")
         new_ids = coordinator._new_ids

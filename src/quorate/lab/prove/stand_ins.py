@@ -64,10 +64,14 @@ class StandIns:
         access = Access(writes={"mocks"} if mock.side_effect or mock._mock_wraps else set())
         return self._points.visit(Point("outside", f"calls the mock {name}", access), run)
 
-    def _use_cache(self, method: str, call: Callable[[], T], _cache: object, key: object = "", *_: object) -> T:
-        point = Point("call", f"cache.{method} {key}", Access({"cache"}), verb="read", subjects={str(key)})
+    def _use_cache(self, method: str, call: Callable[[], T], cache: Any, key: object = "", *_: object) -> T:
+        name = f"cache {cache.make_key(key)}"
+        point = Point("call", f"cache.{method} {key}", Access({"cache", name}), verb="read", subjects={str(key)})
         if method not in ("get", "has_key"):
-            point.verb, point.access.writes, point.committed = "write", {"cache"}, {b"cache"}
+            point.verb, point.committed = "write", {b"cache"}
+            point.access.writes.add(name)
+        if key == "":  # it clears the cache, or has passed its key by name
+            point.access.writes.add("cache")
         return self._points.visit(point, call)
 
     def records(self) -> Iterator[Record]:

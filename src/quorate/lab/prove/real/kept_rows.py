@@ -233,6 +233,10 @@ class KeptRows:
         self._touched = set()
         return [row for table, texts in self._start.rows.items() for row in self._records(table, texts)]
 
+    def first_rows(self) -> dict[str, list[dict[str, Any]]]:
+        """Return the rows with which each run begins."""
+        return {table.name: self._values(table, texts) for table, texts in self._start.rows.items()}
+
     def changes(self) -> tuple[list[Record], list[Record]]:
         """Return the rows that the run has added, and those that it has removed."""
         added: list[Record] = []
@@ -255,11 +259,15 @@ class KeptRows:
             if (sequence := _sequence_of(table, column)) and sequence in self._start.sequences:
                 value, is_called = self._start.sequences[sequence]
                 ids[column] = (sequence.name.removesuffix("_id_seq"), value if is_called else value - 1)
+        return [row_record(table.subject, values, ids) for values in self._values(table, texts)]
+
+    def _values(self, table: Relation, texts: list[str]) -> list[dict[str, Any]]:
+        if not texts:
+            return []
         found = []
         for (text,) in self._query(f"SELECT to_json(t.*)::text FROM unnest({_array(texts, table.sql)}) t"):
             values = json.loads(text, parse_float=decimal.Decimal)
-            typed = {name: _typed(value, table.types[name]) for name, value in values.items()}
-            found.append(row_record(table.subject, typed, ids))
+            found.append({name: _typed(value, table.types[name]) for name, value in values.items()})
         return found
 
     # -- putting back --------

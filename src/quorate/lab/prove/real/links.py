@@ -32,6 +32,8 @@ _ENDINGS: Final = ("commit", "rollback", "abort")
 LOCAL_VERBS: Final = (
     "", "begin", "start", "savepoint", "release", "set", "reset", "show", "close", "deallocate", "fetch", "move"
 )  # fmt: skip
+# SQLAlchemy asks for these when it first connects, while it holds a lock of `threading`.
+_GREETINGS: Final = {"version", "current_schema", "to_regtype", "pg_type"}
 _VIEWS_OF_OTHERS: Final = {"pg_locks", "pg_stat_activity"}
 
 
@@ -44,9 +46,10 @@ class Link:
     schema: Schema
     process: Any
     pid: int
-    # Returns whether the driver begins transactions at a level above "read committed".
-    asks_for_snapshot: Callable[[], bool]
+    # Returns the level at which the driver begins transactions, if that is above "read committed".
+    asked_level: Callable[[], str]
     has_snapshot: bool
+    is_serializable: bool
     # What the end of its transaction accesses and makes visible.
     ending: Access = field(default_factory=Access)
     changed: set[tuple[str, str] | bytes] = field(default_factory=set)
@@ -60,6 +63,12 @@ class Link:
     def is_in_transaction(self) -> bool:
         """Whether the server has an open transaction for it."""
         return not self.connection.closed and self.connection.info.transaction_status != _IDLE
+
+    @property
+    def keeps_snapshot(self) -> bool:
+        """Whether its next statement belongs to a transaction that sees one state of the database throughout."""
+        is_in_transaction = self.is_in_transaction or not self.connection.autocommit
+        return is_in_transaction and (self.has_snapshot or bool(self.asked_level()))
 
 
 def is_ready(descriptor: int, events: int, timeout_ms: int | None) -> bool:
@@ -87,7 +96,7 @@ class Links:
         """End the proof without a verdict, and return the error to raise."""
         return self._stop(NoVerdict(f"{own_place() or 'the code'} {what}"))
 
-    def connect(self, login: Login, call: Callable[[], tuple[T, str]], asks_for_snapshot: Callable[[T], bool]) -> T:
+    def connect(self, login: Login, call: Callable[[], tuple[T, str]], asked_level: Callable[[T], str]) -> T:
         """Return a new connection. `call` returns it with its default isolation level."""
         if (keeper := self._access.databases.get(login.place)) is None:
             raise self._stop(Missing(login))
@@ -103,7 +112,8 @@ class Links:
             self.schemas[keeper],
             _running_incarnation(),
             connection.info.backend_pid,
-            asks_for_snapshot=lambda: asks_for_snapshot(connection),
+            asked_level=lambda: asked_level(connection),
+            is_serializable=level == "serializable",
             has_snapshot=not level.startswith("read "),
         )
         keeper.add_backend(link.pid)
@@ -122,8 +132,13 @@ class Links:
 
     # -- statements --------
 
-    def statement(self, connection: Any, text: str, call: Callable[[], T]) -> T:
-        """Run a statement, whose text includes its parameters. It is a point unless it concerns no other client."""
+    def statement(
+        self, connection: Any, text: str, call: Callable[[], T], returned: Callable[[T], list[Any]] = lambda _: []
+    ) -> T:
+        """Run a statement, whose text includes its parameters. It is a point unless it concerns no other client.
+
+        `returned` gives the rows of an insert from the result of the call.
+        """
         link = self.of(connection)
         if link.is_in_statement:
             return call()
@@ -132,12 +147,34 @@ class Links:
         whole = link.schema.consequences.closure(direct)
         self._check_reversible(link, read, direct, whole)
         link.has_snapshot |= any("isolation" in word for word in read.words) and "committed" not in read.words
+        link.is_serializable |= read.verb in ("begin", "start", "set") and "serializable" in read.words
         link.has_session_locks |= any("advisory_lock" in name for name in whole.calls)
         point = self._point_of(link, text, read, direct, whole)
         if point is None:
             return self._run(link, Point("statement", text, verb=read.verb), whole, call)
+        has_snapshot = link.keeps_snapshot
+
+        def account() -> None:
+            self.points.account(point, read, link.ending, has_snapshot=has_snapshot, has_level=True)
+            if ALL_TABLES in point.access.writes:
+                self.points.tables.forget(None if whole.is_opaque else whole.targets)
+
+        def execute() -> T:
+            try:
+                result = call()
+                if read.verb == "insert":
+                    self.points.tables.learn_ids(read, returned(result))
+                return result
+            finally:
+                account()
+                point.is_in_transaction = link.is_in_transaction
+
+        def run() -> T:
+            account()
+            return self._run(link, point, whole, execute)
+
         try:
-            return self.points.visit(point, lambda: self._run(link, point, whole, call))
+            return self.points.visit(point, run)
         except CommitUnknown as lost:
             raise connection.OperationalError(str(lost)) from None
         finally:
@@ -155,24 +192,22 @@ class Links:
 
     def _point_of(self, link: Link, text: str, read: Reading, direct: Footprint, whole: Footprint) -> Point | None:
         is_wide = _is_wide(link, read, direct, whole)
-        has_snapshot = link.has_snapshot or link.asks_for_snapshot()
         if read.verb in _ENDINGS and not (link.ending.reads or link.ending.writes):
             return None
-        if not is_wide and (
-            read.verb in LOCAL_VERBS or (read.verb == "select" and not whole.names & link.schema.names)
-        ):
-            # Even a query without tables fixes the snapshot of its transaction.
-            is_in_transaction = link.is_in_transaction or not link.connection.autocommit
-            if not (read.verb == "select" and has_snapshot and is_in_transaction and not whole.calls):
-                return None
-        now, later = self.points.tables.accesses(read, has_snapshot=has_snapshot, has_level=True)
-        if is_wide:
-            now.writes.add(ALL_TABLES)
-            later.writes.add(ALL_TABLES)
+        if not is_wide and read.verb in LOCAL_VERBS:
+            return None
+        # Even a query without tables fixes the snapshot of its transaction.
+        takes_snapshot = link.keeps_snapshot and read.words.isdisjoint(_GREETINGS)
+        if read.verb == "select" and not (is_wide or takes_snapshot or whole.names & link.schema.names):
+            return None
         link.has_lazy_cursor |= read.verb == "declare"
-        link.ending.add(later)
         subjects = {read.target} if read.target else self.points.tables.of(read)
-        return Point("statement", text, now, verb=read.verb, subjects=subjects, condition=read.condition)
+        point = Point("statement", text, verb=read.verb, subjects=subjects)
+        point.is_serializable = link.keeps_snapshot and (link.is_serializable or link.asked_level() == "serializable")
+        if is_wide:
+            point.access.writes.add(ALL_TABLES)
+            link.ending.writes.add(ALL_TABLES)
+        return point
 
     def declare(self, connection: Any, query: str, call: Callable[[], T]) -> T:
         """Open a server-side cursor. A plain one has its snapshot at once, so its fetches are not points."""
@@ -210,7 +245,8 @@ class Links:
     @contextlib.contextmanager
     def _announced(self, link: Link, point: Point, whole: Footprint) -> Iterator[None]:
         """Tell the keeper of a statement that may write, or take the id of a transaction."""
-        if not (point.access.writes or whole.targets or (point.verb == "commit" and link.changed)):
+        may_lock = point.access.writes or point.verb == "lock"
+        if not (may_lock or whole.targets or (point.verb == "commit" and link.changed)):
             yield
             return
         try:
@@ -294,6 +330,7 @@ def _is_wide(link: Link, read: Reading, direct: Footprint, whole: Footprint) -> 
         whole.is_opaque
         or any("advisory" in name or name.startswith(("txid_", "pg_current_xact")) for name in whole.calls)
         or without_triggers.calls & known.of_call.keys()
+        or whole.calls & {"nextval", "setval"}
         or whole.names & _VIEWS_OF_OTHERS
         or (direct.targets & link.schema.names) - {read.target}
     )

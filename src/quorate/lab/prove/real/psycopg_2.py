@@ -67,9 +67,12 @@ class Psycopg2:
             raise self._links.refuse("awaits psycopg2; here only the calls of plain functions are points")
         extensions = self._extensions
         kind = self._subclass(connection_factory or extensions.connection, self._connection_hooks)
-        levels = (extensions.ISOLATION_LEVEL_REPEATABLE_READ, extensions.ISOLATION_LEVEL_SERIALIZABLE)
+        levels = {
+            extensions.ISOLATION_LEVEL_REPEATABLE_READ: "repeatable read",
+            extensions.ISOLATION_LEVEL_SERIALIZABLE: "serializable",
+        }
         login = Login.of("psycopg2", dsn, extensions.parse_dsn(dsn))
-        return self._links.connect(login, connect, lambda one: one.isolation_level in levels)
+        return self._links.connect(login, connect, lambda one: levels.get(one.isolation_level, ""))
 
     def _wait(self, connection: Any) -> None:
         link = self._links.of(connection) if _running_incarnation() else None
@@ -113,8 +116,22 @@ class Psycopg2:
 
     def _execute(self, real: Any, cursor: Any, query: Any, vars: object = None) -> Any:  # noqa: A002  (the driver's name)
         cursor._total = None
-        run = self._links.declare if cursor.name else self._links.statement
-        return run(cursor.connection, self._text(cursor, query, vars), lambda: real(cursor, query, vars))
+        text = self._text(cursor, query, vars)
+        call = functools.partial(real, cursor, query, vars)
+        if cursor.name:
+            return self._links.declare(cursor.connection, text, call)
+        return self._links.statement(cursor.connection, text, call, lambda _: self._returned(cursor))
+
+    def _returned(self, cursor: Any) -> list[Any]:
+        """Return the rows of a statement, and leave them for the application."""
+        if cursor.description is None or cursor.rowcount < 1:
+            return []
+        factory = cursor.row_factory
+        cursor.row_factory = None
+        rows: list[Any] = self._extensions.cursor.fetchall(cursor)
+        cursor.row_factory = factory
+        self._extensions.cursor.scroll(cursor, 0, "absolute")
+        return rows
 
     def _execute_many(self, _real: object, cursor: Any, query: Any, vars_list: Any) -> None:
         """The driver sends one statement after another, so each is a point."""

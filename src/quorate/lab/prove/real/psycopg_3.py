@@ -27,7 +27,8 @@ class Psycopg3:
         intercept(connection, "_exec_command", self._command)
         intercept(connection, "pipeline", self._pipeline)
         intercept(connection, "close", self._close)
-        intercept(psycopg.Cursor, "execute", functools.partial(self._execute, links.statement))
+        statement = functools.partial(links.statement, returned=self._returned)
+        intercept(psycopg.Cursor, "execute", functools.partial(self._execute, statement))
         intercept(psycopg.ServerCursor, "execute", functools.partial(self._execute, links.declare))
         intercept(psycopg.Cursor, "executemany", self._execute_many)
         intercept(psycopg.Cursor, "stream", self._stream)
@@ -47,10 +48,9 @@ class Psycopg3:
         parameters = {name: value for name, value in options.items() if name not in real.__kwdefaults__}
         dsn = self._psycopg.conninfo.make_conninfo(conninfo, **parameters)
         login = Login.of("psycopg", dsn, self._psycopg.conninfo.conninfo_to_dict(dsn))
-        levels = self._psycopg.IsolationLevel
-        return self._links.connect(
-            login, connect, lambda one: one.isolation_level in (levels.REPEATABLE_READ, levels.SERIALIZABLE)
-        )
+        known = self._psycopg.IsolationLevel
+        levels = {known.REPEATABLE_READ: "repeatable read", known.SERIALIZABLE: "serializable"}
+        return self._links.connect(login, connect, lambda one: levels.get(one.isolation_level, ""))
 
     def _wait(self, _real: object, connection: Any, steps: Generator[int, int, Any], *_: object, **__: object) -> Any:
         link = self._links.of(connection)
@@ -83,6 +83,14 @@ class Psycopg3:
     def _execute(self, run: Any, real: Any, cursor: Any, query: Any, params: object = None, **options: Any) -> Any:
         text = self._text(cursor.connection, query, params)
         return run(cursor.connection, text, lambda: real(cursor, query, params, **options))
+
+    def _returned(self, cursor: Any) -> list[Any]:
+        """Return the rows of a statement with only their whole numbers, and leave them for the application."""
+        result = cursor.pgresult
+        if result is None or result.binary_tuples:
+            return []
+        rows = [[result.get_value(row, column) for column in range(result.nfields)] for row in range(result.ntuples)]
+        return [[int(one) if one and len(one) < 20 and one.isdigit() else None for one in row] for row in rows]
 
     def _execute_many(self, real: Any, cursor: Any, query: Any, params_seq: Any, **options: Any) -> None:
         """The driver sends all rows at once, and they are one transaction at least."""
