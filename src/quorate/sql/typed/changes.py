@@ -10,11 +10,11 @@ from quorate.sql.typed.pushdown import push_conditions
 from quorate.sql.typed.queries import compile_common
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.returning import compile_returning, reads_changed_table
-from quorate.sql.typed.row_notes import IS_UNTOUCHED
+from quorate.sql.typed.row_notes import DUPLICATE_ID, IS_UNTOUCHED
 from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
-from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
@@ -230,6 +230,10 @@ def _conflicts(change: nodes.Change, table: Relation, scope: Scope, skipped: Seq
 def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: str) -> str:
     """With the name of the rowid, the clause fails for a row that the statement has already written."""
     target = _conflict_target(conflict, table, scope)
+    beside_id = _keys_beside_id(conflict, table)
+    if beside_id and (scope.unit.is_stored or not conflict.assignments):
+        what = "ON CONFLICT on a generated id and other columns, with DO NOTHING or in a trigger,"
+        raise unsupported(what, "name only the id")
     if not conflict.assignments:
         return f" ON CONFLICT {target} DO NOTHING"
     existing = scope.sources[0]
@@ -240,9 +244,26 @@ def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: 
     condition = compile_filter(conflict.where, scope) if conflict.where else ""
     if rowid:
         condition = f"CASE WHEN {IS_UNTOUCHED}({quoted(existing.qualifier)}.{rowid}) THEN {condition or 1} END"
+    if beside_id:
+        id_name = table.columns[table.key[0]].name
+        target = f"({quoted(id_name)})"
+        equal = " AND ".join(f"{quoted(existing.qualifier)}.{one} = excluded.{one}" for one in map(quoted, beside_id))
+        failure = f"{DUPLICATE_ID}({literal(table.name)}, {literal(id_name)})"
+        condition = f"CASE WHEN {equal} THEN {condition or 1} ELSE {failure} END"
     where = f" WHERE {condition}" if condition else ""
     assignments = _assignments(conflict.assignments, table, existing.name, scope)
     return f" ON CONFLICT {target} DO UPDATE SET {assignments}{where}"
+
+
+def _keys_beside_id(conflict: nodes.OnConflict, table: Relation) -> list[str]:
+    """Return the other columns of a target such as (tenant, id), if the id is the rowid.
+
+    SQLite finds no index for such a target. But only the row with that id can match it.
+    """
+    names = frozenset(folded(one.column) if isinstance(one, nodes.Reference) else "" for one in conflict.keys)
+    names = table.composite_keys.get(conflict.constraint, names)
+    has_id = len(table.key) == 1 and table.key[0] in names and table.columns[table.key[0]].identity
+    return sorted(names.difference(table.key)) if has_id and names in table.composite_keys.values() else []
 
 
 def _proposed_row(table: Relation) -> Source:

@@ -63,6 +63,8 @@ class Relation(NamedTuple):
     null_targets: Mapping[frozenset[str], str] = {}
     # The same for the keys and the condition of each index whose stored text may differ; see `stored_targets`.
     stored_targets: Mapping[tuple[frozenset[str], str], str] = {}
+    # The name of each unique constraint or plain unique index on several columns → their folded names.
+    composite_keys: Mapping[str, frozenset[str]] = {}
     # The enum types of its columns.
     enum_types: Mapping[str, tuple[str, ...]] = {}
     # The folded names of its primary key, and whether a typed connection has defined it.

@@ -4,11 +4,14 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.sqlcore import Values
+from quorate.common.sql_errors import IntegrityError
+from quorate.sqlcore import Values, with_code
 from quorate.sqlvalues import sql_error
 
 IS_UNTOUCHED: Final = "quorate_is_untouched"
 """Takes the rowid that an upsert is about to update. It fails if the statement has already written that row."""
+DUPLICATE_ID: Final = "quorate_duplicate_id"
+"""Takes the names of a table and its id, and fails as SQLite does for a duplicate."""
 NOTE_MATCH: Final = "quorate_note_match"
 """Takes a rowid, and the values of the rows of FROM or USING that were joined with it. It returns true."""
 NOTE_ROW: Final = "quorate_note_row"
@@ -27,6 +30,10 @@ def affected_twice() -> Exception:
     return sql_error("21000", text)
 
 
+def _fail_for_duplicate(table: str, column: str) -> None:
+    raise with_code(IntegrityError(f"UNIQUE constraint failed: {table}.{column}"), apsw.SQLITE_CONSTRAINT_PRIMARYKEY)
+
+
 class RowNotes:
     """Those of one engine."""
 
@@ -37,6 +44,7 @@ class RowNotes:
         self.lists: dict[str, list[Values]] = {}
         functions: dict[str, Any] = {
             IS_UNTOUCHED: self._is_untouched,
+            DUPLICATE_ID: _fail_for_duplicate,
             NOTE_MATCH: self._note_match,
             NOTE_ROW: self._note_row,
             NOTED_NUMBERS: lambda name: str(list(range(len(self.lists.get(name, ()))))),

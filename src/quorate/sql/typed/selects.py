@@ -69,6 +69,8 @@ class _Clauses:
         else:
             scope.row_column = f"{ONLY_ROW}._0"
         self.where = f" WHERE {compile_filter(select.where, scope)}" if select.where else ""
+        if select.is_distinct and Role.EFFECT in self.facts.roles:
+            self._keep_outer_joins()
         scope.windows = select.windows
         scope.sets = {}
         self.outputs = compile_outputs(select.items, scope)
@@ -84,6 +86,13 @@ class _Clauses:
         # The terms that are computed last, and all that are computed after GROUP BY.
         self.results = _terms(self.outputs) + _terms(self.order + self.distinct)
         self.after_grouping = [self.results, select.having, select.windows]
+
+    def _keep_outer_joins(self) -> None:
+        """Use a column of each joined subquery, because under DISTINCT SQLite drops an unused one with its effects."""
+        for source in self.scope.sources:
+            if source.is_optional and source.columns and source.relation is None:
+                self.where += " AND" if self.where else " WHERE"
+                self.where += f" typeof({source.columns[0].sql}) <> ''"
 
     def _having(self, keyword: str) -> str:
         if self.select.having is None:

@@ -128,6 +128,10 @@ class Catalog:
         if name not in self._relations and (table := self.describe(name)) is not None:
             bare = relation_of(table)
             keys = [one for one in table.constraints if one.kind in ("primary key", "unique") and not one.is_deferrable]
+            unique = {one.name: one.columns for one in keys}
+            for index in table.indexes:
+                if index.is_unique and not index.condition and len(index.columns) == len(index.parts):
+                    unique[index.name] = index.columns
             doubled = (one for one in table.all_indexes if folded(NULLS_PREFIX + one.name) in self.by_name)
             nulls = {one.name: null_target(one, bare) for one in doubled}
             self._relations[name] = bare._replace(
@@ -139,6 +143,11 @@ class Catalog:
                 | {key: one[1] for key, one in nulls.items()},
                 null_targets=dict(nulls.values()),
                 stored_targets=stored_targets(table.all_indexes, bare, self.by_name),
+                composite_keys={
+                    key: frozenset(map(folded, columns))
+                    for key, columns in unique.items()
+                    if len(columns) > 1 and key not in nulls
+                },
                 exclusions=tuple(
                     one.name for one in table.constraints if one.kind == "exclude" and not one.is_deferrable
                 ),
