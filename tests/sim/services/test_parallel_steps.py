@@ -24,7 +24,7 @@ async def part(number: int) -> int:
 
 @workflow
 async def whole() -> list[int]:
-    return await parallel(part, range(12))
+    return await parallel(part, range(12), flat=True)
 
 
 @pytest.mark.parametrize("method", ["read", "write"])
