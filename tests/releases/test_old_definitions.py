@@ -14,8 +14,10 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 PROGRAM = """
 import sys, quorate.sql, quorate.sync
 with quorate.sync.open(sys.argv[1]) as db:
+    typed = quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)
+    typed.execute("CREATE TABLE first (n numeric)")  # it decides the format of the database
     quorate.sql.open(db, "app", autocommit=True).executescript(sys.argv[2])
-    quorate.sql.open(db, "app", dialect="postgresql", autocommit=True).executescript(sys.argv[3])
+    typed.executescript(sys.argv[3])
 """
 UNTYPED = """
 CREATE TABLE u (id integer, j JSON, amount NUMERIC(10, 2));
@@ -32,6 +34,14 @@ CREATE VIEW lost AS SELECT * FROM a JOIN b USING (id), d;
 CREATE TABLE grows (v int); INSERT INTO grows VALUES (50);
 CREATE VIEW grown AS SELECT * FROM grows, a JOIN b USING (id);
 ALTER TABLE grows ADD later int;
+CREATE TABLE code (c text COLLATE "C"); INSERT INTO code VALUES ('É'); CREATE UNIQUE INDEX ON code (lower(c));
+CREATE TYPE mood AS ENUM ('sad', 'fine');
+CREATE TABLE t (id int, f float8, word text, doc text, m mood);
+INSERT INTO t VALUES (1, 0, 'sad', '{"k": 7}'), (2, 0.5, 'fine', '{"k": "b"}');
+CREATE UNIQUE INDEX ON t (atanh(f)); CREATE INDEX ON t ((sinh(f) * 2)); CREATE INDEX ON t (cosh(f) DESC);
+CREATE INDEX ON t (unistr(word)); CREATE INDEX ON t (CAST(word AS mood)); CREATE INDEX ON t ((json(doc) ->> 'k'));
+CREATE INDEX ON u ((j ->> 'k')); CREATE INDEX ON u (CAST(j ->> 'n' AS int)); CREATE INDEX ON u (abs(amount));
+CREATE INDEX ON u (id) WHERE j ->> 'gone' IS NULL;
 """
 
 
@@ -73,3 +83,39 @@ def test_an_old_view_that_has_lost_a_column_must_be_created_again(sql):
 def test_a_migration_does_not_give_the_names_of_an_old_view_to_other_columns(sql):
     with pytest.raises(sqlite3.NotSupportedError, match="create it again"):
         sql.execute("ALTER TABLE c ALTER z TYPE bigint")
+
+
+@pytest.mark.parametrize(
+    ("rest", "found"),
+    [
+        ("t WHERE atanh(f) = 0", 1),
+        ("t ORDER BY atanh(f) NULLS FIRST LIMIT 1", 1),
+        ("t AS other WHERE 1 < sinh(f) * 2", 2),
+        ("t WHERE cosh(f) IN (1, 5)", 1),
+        ("t WHERE unistr(word) = 'fine'", 2),
+        ("t WHERE word::mood > 'sad'", 2),
+        ("t WHERE json(doc) ->> 'k' = '7'", 1),
+        ("u WHERE j ->> 'k' = 'a'", 1),
+        ("u WHERE j ->> 'k' = (SELECT j ->> 'k' FROM u WHERE id = 2)", 2),
+        ("u WHERE (j ->> 'n')::int BETWEEN 2 AND 3", 2),
+        ("u WHERE id = 2 AND j ->> 'gone' IS NULL", 2),
+    ],
+)
+def test_a_query_uses_an_old_index_on_an_expression(sql, rest, found):
+    assert sql.execute(f"SELECT id FROM {rest}").fetchall() == [(found,)]
+    assert "INDEX" in sql.execute(f"EXPLAIN SELECT id FROM {rest}").fetchall()[0][0]
+
+
+def test_an_upsert_finds_an_old_index_on_an_expression(sql):
+    assert sql.execute("INSERT INTO t VALUES (3, 0) ON CONFLICT (atanh(f)) DO NOTHING").rowcount == 0
+
+
+def test_an_old_index_with_another_rounding_does_not_change_an_answer(sql):
+    assert sql.execute("SELECT id FROM u WHERE abs(amount) = 2.67").fetchall() == [(1,)]
+
+
+def test_an_old_column_with_the_order_of_bytes_still_knows_all_letters(sql):
+    """It may come from the option `collation=C`, and its index has those letters."""
+    assert sql.execute("SELECT c FROM code WHERE lower(c) = 'é'").fetchall() == [("É",)]
+    sql.execute('ALTER TABLE code ALTER c TYPE text COLLATE "C"')
+    assert sql.execute("INSERT INTO code VALUES ('é') RETURNING upper(c)").fetchall() == [("é",)]

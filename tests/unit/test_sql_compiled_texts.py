@@ -60,3 +60,10 @@ def test_a_view_of_an_earlier_release_compares_its_own_aggregate(site):
     )
     site.rows("CREATE VIEW around AS SELECT * FROM v")
     assert site.rows("SELECT * FROM v") == site.rows("SELECT * FROM around") == [(1,)]
+
+
+def test_a_view_that_is_compiled_again_does_not_read_a_temporary_namesake(site):
+    site.rows("CREATE TEMP TABLE t (n int)")
+    other = site.open(dialect="postgresql", isolation_level=None)
+    other.execute("CREATE TABLE t (n int); INSERT INTO t VALUES (1); CREATE VIEW v AS SELECT n FROM t WHERE 2 / n = 2")
+    assert site.rows("SELECT * FROM v") == [(1,)]

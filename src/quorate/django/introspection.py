@@ -119,7 +119,7 @@ def _field_of(column: _typed.ColumnDefinition) -> Any:
         scale=second,
         null_ok=column.is_nullable,
         default=column.default or column.generated or None,
-        collation=column.collation or None,
+        collation=column.shown_collation or None,
         is_autofield=bool(column.identity),
         comment=column.comment or None,
     )

@@ -102,3 +102,8 @@ def _initcap(text: str) -> str:
         rest = text[first : word.end()]
         parts += text[word.start() : first], rest[:1].translate(table("title")), rest[1:].translate(table("lower"))
     return "".join(parts)
+
+
+@function(is_storable=False)
+def _ascii_initcap(text: str) -> str:
+    return re.sub("[A-Za-z0-9]+", lambda word: word[0].capitalize(), text)

@@ -7,7 +7,7 @@ from functools import lru_cache, partial
 from typing import Final
 
 from quorate.sqlvalues.regex_search import RegexSearch, Spans
-from quorate.sqlvalues.regex_syntax import RegexReader
+from quorate.sqlvalues.regex_syntax import ONLY_ASCII, RegexReader
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.strings import json_list
 from quorate.sqlvalues.types import sql_error
@@ -58,6 +58,11 @@ def _similar_to_escape(pattern: str, escape: str = "\\") -> str:
             parts.append(_SIMILAR.get(character, character))
             depth, opened = int(character == "["), len(parts)
     return "".join(parts) + ")$"
+
+
+@function(is_storable=False)
+def _ascii_pattern(pattern: str) -> str:
+    return ONLY_ASCII + pattern
 
 
 @function("regexp_like(text, text) -> bool", "regexp_like(text, text, text) -> bool")

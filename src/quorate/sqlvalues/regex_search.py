@@ -9,7 +9,6 @@ expression matching", 2014). Only references to groups need trial and error.
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from quorate.sqlvalues.letters import table
 from quorate.sqlvalues.regex_syntax import SHORTEST, UNBOUNDED, Piece, RegexReader
 from quorate.sqlvalues.types import sql_error
 
@@ -132,7 +131,7 @@ class RegexSearch:
 
     def _folded(self, start: int, end: int) -> str:
         text = self._text[start:end]
-        return text.translate(table("simple lower")) if self._regex.ignores_case else text
+        return text.translate(self._regex.cases("simple lower")) if self._regex.ignores_case else text
 
     def _divide_sequence(self, parts: tuple[Piece, ...], start: int, end: int, spans: Spans) -> Iterator[Spans]:
         if not parts:

@@ -1,6 +1,7 @@
 """Reads PostgreSQL's regular expressions. They differ from Python's in escapes, classes, lines and case."""
 
 import re
+import string
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -9,6 +10,8 @@ from quorate.sqlvalues.types import sql_error
 
 UNBOUNDED: Final = 2**40
 LONGEST, SHORTEST = 1, -1
+ONLY_ASCII: Final = "\0"
+"""Before a pattern, it selects the classes and cases of the collation "C". No text can contain it."""
 _DEPTH_MAX: Final = 50
 _CLASSES: Final[dict[str, Callable[[int], bool]]] = {
     "alpha": lambda code: CATEGORIES[code] in "ULA",
@@ -87,6 +90,7 @@ class RegexReader:
         self._literals: dict[str, Piece] = {}
         self._closed: set[int] = set()
         self.group_count, self.has_references = 0, False
+        self.locale = self._take(ONLY_ASCII)
         if "q" not in flags and self._take("***=", "***:") == "***=":
             flags += "q"
         if "q" not in flags and (options := self._match(_OPTIONS)):
@@ -154,7 +158,7 @@ class RegexReader:
 
     def _anchor(self) -> Piece | None:
         if word := self._take(*_ANCHORS):
-            return RegexReader(_ANCHORS[word], "").root
+            return RegexReader(self.locale + _ANCHORS[word], "").root
         if word := self._take("^", "$"):
             if self._lines in "mnw":
                 return RegexReader("(?<![^\n])" if word == "^" else "(?![^\n])", "").root
@@ -213,9 +217,21 @@ class RegexReader:
 
     def _range(self, first: str, last: str) -> Callable[[int], bool]:
         codes, others = range(ord(first), ord(last) + 1), set[str]()
-        for cases in (table("simple lower"), table("simple upper")) if self.ignores_case else ():
+        for cases in (self.cases("simple lower"), self.cases("simple upper")) if self.ignores_case else ():
             others.update(cases[code] for code in min(codes, cases, key=len) if code in codes and code in cases)
         return lambda code: code in codes or chr(code) in others
+
+    def cases(self, name: str) -> dict[int, str]:
+        """Return the table "simple lower" or "simple upper"."""
+        found: dict[int, str] = table(name)
+        return {code: found[code] for code in range(128) if code in found} if self.locale else found
+
+    def _class(self, name: str) -> Callable[[int], bool]:
+        if not self.locale:
+            return _CLASSES[name]
+        if members := {"punct": string.punctuation, "space": string.whitespace}.get(name):
+            return lambda code: chr(code) in members
+        return lambda code: code < 128 and _CLASSES[name](code)
 
     def _member(self) -> str | Callable[[int], bool]:
         """Read a character, or an escape that stands for one or for a class."""
@@ -225,7 +241,7 @@ class RegexReader:
             return chr(min(int(match[0], 8) if match[0][0].isdigit() else int(match[0][1:], 16), 0x10FFFF))
         letter = self._next()
         if letter in "dswDSW":
-            return lambda code: _CLASSES[_SHORT_CLASSES[letter.lower()]](code) == letter.islower()
+            return lambda code: self._class(_SHORT_CLASSES[letter.lower()])(code) == letter.islower()
         if letter == "c":
             return chr(ord(self._next()) % 32)
         if letter.isascii() and letter.isalnum() and letter not in _CHARACTERS:
@@ -242,7 +258,7 @@ class RegexReader:
             if tests and self._has_dash():
                 raise _invalid("invalid character range")
             if (named := self._match(_NAMED_CLASS)) and named[1] in _CLASSES:
-                tests.append(_CLASSES["alpha" if self.ignores_case and named[1] in {"upper", "lower"} else named[1]])
+                tests.append(self._class("alpha" if self.ignores_case and named[1] in {"upper", "lower"} else named[1]))
             elif named or self._take("[:", "[.", "[="):
                 raise _invalid("invalid character class")
             elif isinstance(first := self._member(), str):

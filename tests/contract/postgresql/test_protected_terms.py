@@ -47,3 +47,16 @@ def test_a_term_that_may_fail_still_finds_its_index(postgresql):
             "t, t AS u WHERE t.id = 1 AND u.id = t.n + 1",
         ):
             assert not re.search(r"SCAN [tu]", outcome(pair[0], f"EXPLAIN SELECT * FROM {rest}")), rest
+
+
+def test_a_view_with_such_a_term_keeps_its_tables_and_columns(postgresql):
+    script = """
+        CREATE TABLE other (m int)
+        INSERT INTO other VALUES (1)
+        CREATE VIEW near AS SELECT id FROM t WHERE EXISTS (SELECT 1 FROM other WHERE m = n * 1)
+        ALTER TABLE other ADD n int
+        SELECT * FROM near
+        SELECT * FROM parsed ORDER BY 1 FOR UPDATE
+        WITH t AS (SELECT 1) SELECT * FROM parsed ORDER BY 1"""
+    with empty_pair(postgresql) as pair:
+        assert differences(pair, SCHEMA + script) == []

@@ -39,7 +39,7 @@ def _type_of(column: ColumnDefinition) -> Any:
     else:
         found = kind(
             *modifiers,
-            **({"collation": column.collation} if column.collation and issubclass(kind, types.String) else {}),
+            **({"collation": column.shown_collation} if column.collation and issubclass(kind, types.String) else {}),
         )
     return postgresql.ARRAY(found) if column.type.is_array else found
 

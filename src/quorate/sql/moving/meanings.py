@@ -53,15 +53,19 @@ class Meanings:
         self.notes: list[str] = []
 
     def keep_order_of_bytes(self, plan: Blueprint) -> None:
-        """Give the collation "C" to the columns that have it from their database."""
+        """Give the collation "C" or "C.utf8" to the columns that have it from their database."""
+        collation = "C.utf8" if self._knows_all_letters() else "C"
 
         def collated(column: ColumnDefinition) -> ColumnDefinition:
             is_inherited = column.type.name in _TEXTS and not column.enum and not column.collation
-            return replace(column, collation="C") if is_inherited else column
+            return replace(column, collation=collation) if is_inherited else column
 
         if self._is_bytewise:
             for name, table in plan.tables.items():
                 plan.tables[name] = replace(table, columns=tuple(map(collated, table.columns)))
+
+    def _knows_all_letters(self) -> bool:
+        return self._run("SELECT getdatabaseencoding()") == [("UTF8",)] and self._run("SELECT upper('é')") == [("É",)]
 
     def compare_database(self, plan: Blueprint) -> None:
         """Compare the locale, and the settings that a new session of this role gets."""

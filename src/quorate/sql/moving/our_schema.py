@@ -32,7 +32,7 @@ def _column(run: Run, table: str, column: ColumnDefinition) -> ColumnDefinition:
     return replace(
         column,
         default="" if column.identity else column.default,
-        collation="C" if column.is_bytewise else column.collation,
+        collation="C" if column.is_bytewise and column.collation != "C.utf8" else column.collation,
     )
 
 

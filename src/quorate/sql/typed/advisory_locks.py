@@ -75,13 +75,14 @@ class AdvisoryLocks:
     def __init__(self, session: Session) -> None:
         self._session, self._fork_count = session, fork_count()
         self._held: dict[AdvisoryKey, tuple[_FencedLock, Held]] = {}
-        # How often the connection has taken a key, and the keys of the open transaction.
+        # How often the connection has taken a key, and the keys of the open transaction, each with the savepoints
+        # that were open when it was first taken.
         self._counts: Counter[AdvisoryKey] = Counter()
-        self._of_transaction: set[AdvisoryKey] = set()
+        self._of_transaction: dict[AdvisoryKey, tuple[object, ...]] = {}
 
     def __bool__(self) -> bool:
         if self._fork_count != fork_count():  # they belong to the parent
-            self._fork_count, self._held, self._counts, self._of_transaction = fork_count(), {}, Counter(), set()
+            self._fork_count, self._held, self._counts, self._of_transaction = fork_count(), {}, Counter(), {}
         return bool(self._held)
 
     def check_invariants(self) -> None:
@@ -105,7 +106,15 @@ class AdvisoryLocks:
         """Make a commit fail if one was lost."""
         commit._holds += [held.hold for _, held in self._held.values()]
 
-    def take(self, key: AdvisoryKey, clock: StatementClock, *, waits: bool, is_for_transaction: bool) -> bool:
+    def take(
+        self,
+        key: AdvisoryKey,
+        clock: StatementClock,
+        *,
+        waits: bool,
+        is_for_transaction: bool,
+        savepoints: tuple[object, ...],
+    ) -> bool:
         """Return whether a key was got."""
         if not self or key not in self._held:
             try:
@@ -114,7 +123,8 @@ class AdvisoryLocks:
                 raise deadlock(f"the holder of the advisory lock {_text(key)}") from None
             except Conflict:
                 return False
-        self._of_transaction |= {key} if is_for_transaction else set()
+        if is_for_transaction:
+            self._of_transaction.setdefault(key, savepoints)
         self._counts[key] += not is_for_transaction
         return True
 
@@ -177,6 +187,13 @@ class AdvisoryLocks:
             self._of_transaction.clear()
             self._release_unwanted()
 
+    def roll_back_to(self, savepoint: object) -> None:
+        """Give up the keys that the transaction has taken after a savepoint."""
+        for key, earlier in list(self._of_transaction.items()) if self else ():
+            if any(one is savepoint for one in earlier):
+                del self._of_transaction[key]
+        self._release_unwanted()
+
     def _release_unwanted(self) -> None:
         for key in [one for one in self._held if not self._counts[one] and one not in self._of_transaction]:
             lock, _ = self._held.pop(key)
@@ -186,7 +203,7 @@ class AdvisoryLocks:
 
     def abandon(self, *, keeps_own: bool = False) -> None:
         """Give up all keys, or only those of the transaction, without waiting. Any thread may call it."""
-        self._counts, self._of_transaction = self._counts if keeps_own else Counter(), set()
+        self._counts, self._of_transaction = self._counts if keeps_own else Counter(), {}
         for key in [one for one in self._held if not self._counts[one]] if self else ():
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._session.runner.call_soon(self._held.pop(key)[0]._release_later)

@@ -5,10 +5,23 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.ascii_letters import ascii_call
+from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role, volatility_of
 from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.namespaces import Source
-from quorate.sql.typed.operands import INTEGERS, NATIVE, Value, coerced, comparable, sort_key, unified
+from quorate.sql.typed.operands import (
+    ASCII,
+    BYTEWISE,
+    INTEGERS,
+    NATIVE,
+    Value,
+    coerced,
+    comparable,
+    for_comparison,
+    sort_key,
+    unified,
+)
 from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
@@ -98,6 +111,8 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
     sql = (ZONE.get() and local_call(name, form, texts)) or template.format(
         *texts, all=", ".join(texts), types=_types(given)
     )
+    if any(one.collation == ASCII for one in given):
+        sql = ascii_call(name, form, given) or sql
     return Value(sql, SqlType(result), collation=_collation(form, given, result), call=(form, given))
 
 
@@ -106,7 +121,9 @@ def _collation(form: Signature, given: Sequence[Value], result: str) -> str:
     labels = next(filter(None, (labels_of(one.collation) for one in given)), ())
     if labels and form.result in ("element", "array"):
         return enum_collation(labels, is_array=form.result == "array")
-    return "binary" * (result == TEXT.name and any(one.collation == "binary" for one in given))
+    if result not in (TEXT.name, TEXT.array.name):
+        return ""
+    return next((name for name in BYTEWISE if any(one.collation == name for one in given)), "")
 
 
 def aggregated(
@@ -156,9 +173,11 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif name in ("coalesce", "ifnull", "greatest", "least") and arguments:
         if name == "coalesce":
             scope.refuse_sets(call, "COALESCE")
+        check_labels(arguments, scope.unit)
         value = _one_of(name, unified(arguments, name.upper()))
     elif name == "nullif" and len(arguments) == 2:
-        first, second = unified(arguments, "NULLIF")
+        check_labels(arguments, scope.unit)
+        first, second = unified(for_comparison(arguments), "NULLIF")
         value = Value(f"nullif({first.collated}, {second.sql})", first.type, collation=first.collation)
         names = {first.type.name, arguments[0].type.name}
         if names <= {*INTEGERS} or names <= {"date", "timestamp", "timestamptz"}:  # compared without a cast
@@ -241,6 +260,11 @@ def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
     return set_columns(call, scope.sets.setdefault(call.sql, scope.unit.new_alias()))[0]
 
 
+def _refuse_bytewise_array(name: str, value: Value) -> None:
+    if value.is_bytewise_array:
+        raise unsupported(f'{name}() of arrays with COLLATE "C"', 'use ORDER BY and LIMIT, or COLLATE "default"')
+
+
 def _one_of(name: str, values: list[Value]) -> Value:
     first, certain = values[0], [one.sql for one in values if not one.is_nullable]
     texts = ", ".join(one.sql for one in values)
@@ -248,12 +272,13 @@ def _one_of(name: str, values: list[Value]) -> Value:
         return first
     sql = f"coalesce({texts})"
     if name in ("greatest", "least"):  # SQLite's give NULL if any argument is NULL
+        _refuse_bytewise_array(name, first)
         filled = [
             first.renamed(f"coalesce({one.sql}, {certain[0] if certain else texts})" if one.is_nullable else one.sql)
             for one in (values if name == "greatest" else reversed(values))  # of equal ones, min() returns the last
         ]
         sql = f"{'max' if name == 'greatest' else 'min'}({', '.join(comparable(filled, '<'))})"
-    return Value(sql, first.type, not certain, first.collation)
+    return first.renamed(sql)._replace(is_nullable=not certain)
 
 
 def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scope: Scope) -> Value:
@@ -278,6 +303,7 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         if len(arguments) != 1:
             raise sql_error("42883", f"{name}() takes one argument; use greatest() or least()")
         (value,) = unified(arguments, name)
+        _refuse_bytewise_array(name, value)
         sql = f"{name}({value.ordered}){over}"
         return Value(
             value.form.read.format(sql) if value.form and value.form.probe else sql,

@@ -85,7 +85,10 @@ def compile_tree(
         skipped, query = (), ""
         steps = None
     shown = [
-        TypedColumn(one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "") for one in columns
+        TypedColumn(
+            one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "", is_varchar=one.is_varchar
+        )
+        for one in columns
     ]
     return _unmarked(text, shown, unit)._replace(
         skipped=skipped, source=_unmarked(query, [], unit) if query else None, steps=steps

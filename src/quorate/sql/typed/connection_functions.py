@@ -211,7 +211,10 @@ class ConnectionFunctions:
         key, driver = AdvisoryKey(numbers, "shared" in name), _required(self._driver, "advisory locks")
         if "unlock" in name:
             return self.locks.unlock(key) if numbers else self.locks.unlock(None) or ""
-        is_got = self.locks.take(key, driver.clock, waits="try" not in name, is_for_transaction="xact" in name)
+        savepoints = tuple(driver.tx.savepoints) if driver.tx else ()
+        is_got = self.locks.take(
+            key, driver.clock, waits="try" not in name, is_for_transaction="xact" in name, savepoints=savepoints
+        )
         return is_got if "try" in name else ""
 
     # -- sequences --------

@@ -89,6 +89,7 @@ class TypedDriver:
         self.driver, self._connection, self._space = driver, connection, driver.space
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
+        self._advisory_locks = driver.companion.locks
         self._repeating = driver.companion.repeating
         # The schema with the definitions that no other connection sees.
         self._own: TypedSchema | None = None
@@ -221,7 +222,10 @@ class TypedDriver:
                 self.run(text)
             return Outcome((), ())
         statement = self._connection._statements.get(sql) or self._connection._statement(sql)
-        return self.driver.execute(self._connection, statement, bindable(parameters))
+        outcome = self.driver.execute(self._connection, statement, bindable(parameters))
+        if verb == "rollback" and self.driver.tx and self.driver.tx.savepoints:
+            self._advisory_locks.roll_back_to(self.driver.tx.savepoints[-1])
+        return outcome
 
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
         """Run a statement for each item, and return the number of rows that it has changed or found."""
@@ -246,7 +250,8 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, False, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            runs_alone = prepared.depends_on_values or prepared.source or (prepared.steps and prepared.steps.returning)
+            needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
+            runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
             if len(items) > 1 and runs_alone:
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0

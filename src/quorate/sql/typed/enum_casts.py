@@ -1,20 +1,48 @@
-"""Makes a cast to an enum type fail for a text that is not one of its labels."""
+"""Makes a cast to an enum type, or a comparison with one, fail for a text that is not one of its labels."""
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value
+from quorate.sql.typed.scopes import Unit
 from quorate.sql.typed.syntax import literal
-from quorate.sqlvalues import SqlType, are_labels, form_of, labels_of, sql_error
+from quorate.sqlvalues import UNKNOWN, SqlType, are_labels, form_of, labels_of, sql_error
 
 
-def with_checked_labels(term: nodes.Cast, result: Value) -> Value:
+def check_labels(values: Sequence[Value], unit: Unit) -> None:
+    """Check the literals and parameters among values that get the same type, if that is an enum or an array of one."""
+    enum = next((one for one in values if one.collation and labels_of(one.collation)), None)
+    if enum is None:
+        return
+    test = _test_for(enum.collation, enum.type)
+    for value in values:
+        if value.type in (UNKNOWN, enum.type) and (text := unit.refused_text(value.sql, test)) is not None:
+            raise sql_error("22P02", f'invalid input value for an enum: "{text}"')
+
+
+@lru_cache(256)
+def _test_for(collation: str, kind: SqlType) -> Callable[[str], bool]:
+    def is_valid(text: str | None) -> bool:
+        if text is None:  # the rows of `executemany` share a statement
+            return True
+        if not kind.is_array:
+            return text in labels_of(collation)
+        return are_labels(text if text.startswith("[") else form_of(kind.name).parse(text), collation)
+
+    return is_valid
+
+
+def with_checked_labels(term: nodes.Cast, result: Value, unit: Unit) -> Value:
     """Return the result of a cast from another type.
 
-    Constants are checked at once, and a single parameter is left to the column that gets it. So both keep the text
-    by which SQLite matches the condition of a partial index.
+    Constants and a single parameter are checked at once. So they keep the text by which SQLite matches the
+    condition of a partial index.
     """
     labels = labels_of(result.collation)
     is_single_parameter = isinstance(term.term, nodes.Parameter) and not result.type.is_array
     if not labels or is_single_parameter:
+        check_labels([result], unit)
         return result
     constants = _constants(term.term, result.type)
     if constants is None:

@@ -100,6 +100,7 @@ class Cast:
     term: Term
     type: SqlType
     name: str = ""
+    is_varchar: bool = False
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ from quorate.sql.typed.local_times import ZONE, local_cast
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
 from quorate.sql.typed.syntax import literal
-from quorate.sqlcore import quoted
+from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, FLOAT8, TEXT, UNKNOWN, Signature, SqlType, library, sql_error
 
 Context: TypeAlias = Literal["implicit", "assignment", "explicit"]
@@ -17,6 +17,11 @@ INTEGERS: Final = ("int2", "int4", "int8")
 _NOT_TEXTS: Final = frozenset([*INTEGERS, "bool", "float4", "float8", "bytea"])
 NATIVE: Final = _NOT_TEXTS | {TEXT.name, UNKNOWN.name, DYNAMIC.name}
 """The types whose values mean to SQLite what they mean to PostgreSQL."""
+ASCII: Final = "BINARY"
+"""The collation "C". SQLite takes it for "binary", which stands for "C.utf8" and knows the case of all letters."""
+BYTEWISE: Final = (ASCII, "binary")
+ASCII_NAMES: Final = ("c", "posix", "ucs_basic")
+_BPCHAR: Final = SqlType("bpchar")
 _IS_INTEGER: Final = re.compile(r"\A[(-]*\d+\)*").fullmatch
 
 template_of: Final = lru_cache(4096)(library.cast_template)
@@ -38,6 +43,12 @@ class Value(NamedTuple):
     name: str = ""
     # If it is a call: what it calls, and with what.
     call: "tuple[Signature, list[Value]] | None" = None
+    is_varchar: bool = False
+
+    @property
+    def is_bytewise_array(self) -> bool:
+        """Whether it has to be sorted `_as_bytes`. SQLite has no collation for that order."""
+        return self.collation in BYTEWISE and self.type.is_array
 
     @property
     def collated(self) -> str:
@@ -45,7 +56,9 @@ class Value(NamedTuple):
         if self.type.name in _NOT_TEXTS or (self.type == DYNAMIC and not self.collation):
             return self.sql
         wanted = self.collation or _collation_of(self.type)
-        return self.sql if wanted == self.stored_collation else _with_collation(self.sql, wanted)
+        if self.is_bytewise_array:
+            wanted = _collation_of(self.type)
+        return self.sql if folded(wanted) == self.stored_collation else _with_collation(self.sql, wanted)
 
     @property
     def is_stored_in_order(self) -> bool:
@@ -61,7 +74,7 @@ class Value(NamedTuple):
 
     def renamed(self, sql: str) -> "Value":
         """Return the same value as the query around this one sees it."""
-        return Value(sql, self.type, self.is_nullable, self.collation, name=self.name)
+        return Value(sql, self.type, self.is_nullable, self.collation, name=self.name, is_varchar=self.is_varchar)
 
 
 def _collation_of(kind: SqlType) -> str:
@@ -69,14 +82,31 @@ def _collation_of(kind: SqlType) -> str:
 
 
 def _with_collation(sql: str, name: str) -> str:
+    if name == ASCII:
+        name = "binary"
     return f"{sql} COLLATE {name if name.isidentifier() else quoted(name)}"
+
+
+def _as_bytes(array: Value) -> Value:
+    """Convert an array of texts. The conversion reads a backslash as an escape, so each one is doubled in the JSON."""
+    return coerced(array.renamed(rf"replace({array.sql}, '\\', '\\\\')"), SqlType("bytea[]"), "explicit")
 
 
 def column_value(column: TypedColumn, qualifier: str) -> Value:
     """Return a column of a table that SQLite knows by some name, or by none."""
     sql = f"{quoted(qualifier)}.{quoted(column.name)}" if qualifier else quoted(column.name)
     read, collation = (column.form.read.format(sql), "") if column.form else (sql, column.stored_collation)
-    return Value(read, column.type, column.is_nullable, column.collation, collation, sql, column.form, column.name)
+    return Value(
+        read,
+        column.type,
+        column.is_nullable,
+        column.collation,
+        collation,
+        sql,
+        column.form,
+        column.name,
+        is_varchar=column.is_varchar,
+    )
 
 
 def coerced(value: Value, target: SqlType, context: Context = "implicit", what: str = "") -> Value:
@@ -91,7 +121,8 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
     template = local_cast(template, source, target) if ZONE.get() else template
     if value.sql == "NULL" or (template == "{0}" and _collation_of(source) == _collation_of(target)):
         return value._replace(type=target)
-    collation = value.collation * (target.name == source.name)
+    stays_ascii = value.collation == ASCII and target.name in (TEXT.name, _BPCHAR.name)
+    collation = value.collation if target.name == source.name or stays_ascii else ""
     return Value(template.format(value.sql), target, value.is_nullable, collation, name=value.name)
 
 
@@ -124,6 +155,9 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
     types = {one.type: None for one in values}
     if (name := common_name(*(one.name for one in types))) is None:
         raise sql_error("42804", f"the types {' and '.join(map(str, types))} cannot be matched in {what}")
+    if name == TEXT.name and next((one.name for one in types if one != UNKNOWN), "") == _BPCHAR.name:
+        name = _BPCHAR.name  # each of the two converts to the other, so the first one stays
+        values = [coerced(one, _BPCHAR, "assignment") for one in values]
     kind = values[0].type if len(types) == 1 and values[0].type.name == name else SqlType(name)
     collation = next((one.collation for one in values if one.collation), "")
     found = [coerced(one, kind) for one in values]
@@ -133,14 +167,26 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
     ]
 
 
-def comparable(values: Sequence[Value], operator: str) -> list[str]:
+def for_comparison(values: Sequence[Value]) -> Sequence[Value]:
+    """Convert char(n) and other texts to one type. It is compared with text as text, but with varchar as char(n)."""
+    if {one.type.name for one in values} - {UNKNOWN.name} != {TEXT.name, _BPCHAR.name}:
+        return values
+    has_text = any(one.type.name == TEXT.name and not one.is_varchar for one in values)
+    return [coerced(one, TEXT if has_text else _BPCHAR, "assignment") for one in values]
+
+
+def comparable(given: Sequence[Value], operator: str) -> list[str]:
     """Return the texts by which SQLite compares the first value with each other one."""
+    values = for_comparison(given)
     names = {one.type.name: None for one in values}
     if (name := common_name(*names)) is None or name == "json":
         raise sql_error("42883", f"operator does not exist: {f' {operator} '.join([*names, *names][:2])}; add a CAST")
     if name == "float4" and names.keys() - {name, UNKNOWN.name}:
         values = [coerced(one, FLOAT8) for one in values]
     values = unified(values, operator)
+    if values[0].is_bytewise_array:
+        is_ordering = operator in ("<", "<=", ">", ">=")
+        values = [_as_bytes(one) if is_ordering else one._replace(collation="") for one in values]
     sides, texts = values[: 1 + (len(values) == 2)], [one.sql for one in values]
     if name in _NOT_TEXTS or (name == DYNAMIC.name and not values[0].collation):
         return texts
@@ -148,17 +194,32 @@ def comparable(values: Sequence[Value], operator: str) -> list[str]:
     if probe := next((one.form.probe for one in sides if one.form and one.form.probe), ""):
         texts = [one.stored if one.form and one.form.probe == probe else probe.format(one.sql) for one in values]
         wanted = implied = "binary"
-    elif name == TEXT.name and operator in ("=", "<>", "is", "is not") and wanted.startswith(("pg_", "binary")):
+    elif name == TEXT.name and operator in ("=", "<>", "is", "is not") and wanted.startswith(("pg_", *BYTEWISE)):
         # In all of these, only the same bytes are equal. So the comparison can have that of the column's indexes.
         own = (one.stored_collation for one in sides if one.stored_collation in ("binary", _collation_of(TEXT)))
         wanted = next(own, wanted)
+    elif name == _BPCHAR.name and wanted in BYTEWISE and len({one.type for one in given}) > 1:
+        # Bytes can be compared only with the same padding. That of a column allows its index to be used.
+        column = given[0]
+        if column.stored and column.type.modifiers:
+            texts[1:] = [_padded(one, column.type.modifiers[0]) for one in texts[1:]]
+        else:
+            wanted = "rtrim"
     # SQLite would also take a collation from deep inside an operand.
-    if wanted != implied or any(" COLLATE " in one for one in texts):
+    if folded(wanted) != implied or any(" COLLATE " in one for one in texts):
         texts[0] = _with_collation(texts[0], wanted)
     return texts
 
 
+def _padded(sql: str, length: int) -> str:
+    if sql == literal(sql[1:-1]) and len(sql) == length + 2:  # the condition of a partial index keeps its text
+        return sql
+    return f"iif({sql} IS NULL, NULL, format('%!-{length}s', rtrim({sql})))"
+
+
 def sort_key(text: str, value: Value, how: SortKey) -> str:
     """Return an item of ORDER BY. NULL is SQLite's lowest value, and another place for it can prevent an index."""
+    if value.is_bytewise_array:
+        text = _as_bytes(value).collated
     nulls = " NULLS FIRST" if how.has_nulls_first else " NULLS LAST"
     return text + " DESC" * how.is_descending + nulls * (value.is_nullable and how.has_nulls_first == how.is_descending)

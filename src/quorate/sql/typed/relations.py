@@ -25,7 +25,7 @@ class TypedColumn(NamedTuple):
     name: str
     type: SqlType
     form: StoredForm | None = None
-    # The collation of its values, if that is not the one of its type; "binary" for "C".
+    # The collation of its values, if that is not the one of its type; see also `BYTEWISE`.
     collation: str = ""
     # The collation that SQLite has for it, and uses in its indexes.
     stored_collation: str = "binary"
@@ -37,6 +37,8 @@ class TypedColumn(NamedTuple):
     has_old_default: bool = False
     # "always" if a statement cannot give its value. With any other text, SQLite would generate one in place of NULL.
     identity: str = ""
+    # Whether it is text that was declared as VARCHAR.
+    is_varchar: bool = False
 
 
 class TermIndex(NamedTuple):
@@ -47,6 +49,16 @@ class TermIndex(NamedTuple):
     expression_for: Callable[[str], str]
     # One of "tsvector", "trigram", "array" and "jsonb".
     kind: str
+
+
+class StoredKey(NamedTuple):
+    """A key or the condition of an index: as a query compiles it, and as SQLite has it."""
+
+    compiled: str
+    stored: str
+    collation: str
+    # Whether it is text from a document, whose numbers and objects the index may have in another spelling.
+    respells_json: bool = False
 
 
 class Relation(NamedTuple):
@@ -76,10 +88,13 @@ class Relation(NamedTuple):
     exclusions: tuple[str, ...] = ()
     # The folded columns of each primary key or unique constraint.
     unique_keys: tuple[frozenset[str], ...] = ()
+    stored_keys: tuple[StoredKey, ...] = ()
     # See `computed_columns`.
     computed_in_indexes: frozenset[str] = frozenset()
     # The statement that SQLite has stored for it.
     definition: str = ""
+    # Whether it is temporary, and a permanent one has its name.
+    hides_another: bool = False
 
     def relation(self, _name: str, /) -> None:
         """See `Relations`. The expressions in its own definition see no other table."""

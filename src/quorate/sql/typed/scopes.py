@@ -130,6 +130,20 @@ class Unit:
 
         return _MARKED.sub(shown, sql)
 
+    def is_spelled(self, sql: str, wanted: str) -> bool:
+        """Return whether an expression has some text with the values of its parameters. Only a near miss pins them."""
+        pieces = sql.split(MARK)[::2]
+        is_near = pieces[0] and wanted.startswith(pieces[0]) and all(one in wanted for one in pieces)
+        return bool(is_near) and self.inlined(sql, object) == wanted
+
+    def refused_text(self, sql: str, test: Callable[[str], bool]) -> str | None:
+        """Return the text of a literal or a parameter if it fails a test."""
+        if found := _MARKED.fullmatch(sql):
+            text = self.values[int(found[1])]
+            return text if isinstance(text, str) and not self.is_text_with(sql, test) else None
+        text = sql[1:-1].replace("''", "'")
+        return text if literal(text) == sql and not test(text) else None
+
     def is_text_with(self, sql: str, test: Callable[[str], bool]) -> bool:
         """Return whether an expression is a literal or a parameter whose text passes a test."""
         if (found := _MARKED.fullmatch(sql)) and isinstance(value := self.values[int(found[1])], str):

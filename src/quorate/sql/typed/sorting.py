@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.key_lookups import as_indexed
 from quorate.sql.typed.operands import Value, sort_key
 from quorate.sql.typed.scopes import Output, Rows, Scope
 from quorate.sqlcore import folded
@@ -42,6 +43,8 @@ def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefer
                     raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
                 return found[0]
     value = scope.value(term)
+    if not prefers_input and (indexed := as_indexed(value, scope)):
+        return QueryKey(term, indexed)
     if value.stored:
         return QueryKey(term, value)
     is_volatile = facts.has(term, Role.VOLATILE)

@@ -8,7 +8,7 @@ from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.late_terms import may_have_late_terms
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
 from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_names
-from quorate.sql.typed.operands import INTEGERS, Value, comparable, unified
+from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Rows, Scope, Unit
@@ -178,6 +178,8 @@ def _is_as_stored(view: Relation, outer: Unit) -> bool:
         rows = Scope(unit).rows(query)
     except (sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError):
         return False
+    if any(one.hides_another for one in unit.tables):
+        return False
     return view.definition.endswith(rows.subquery([one.name for one in rows.columns]))
 
 
@@ -270,7 +272,8 @@ def _using(join: nodes.Join, left: Namespace, right: Namespace, scope: Scope) ->
         if names.count(name) > 1:
             raise sql_error("42701", f'column name "{name}" appears more than once in USING clause')
         first, second = unified([one.value for one in sides], "USING")
-        conditions.append(" = ".join(comparable([first, second], "=")))
+        compared = unified(for_comparison([one.value for one in sides]), "USING")
+        conditions.append(" = ".join(comparable(compared, "=")))
         comparison = nodes.Operation("=", [nodes.Reference("", name) for _ in sides])
         for reference, side in zip(comparison.operands, sides, strict=True):
             scope.bind(reference, side, scope)

@@ -198,7 +198,9 @@ class TermParser(Reader, ABC):
             raise unsupported(f'a cast from "char" to {target}', "use ascii()")
         if self.words[self.place - 1] == '"char"':
             return _as_one_byte(term)
-        return nodes.Cast(term, target, Reader(self.source(start)).table_name() if target.element == DYNAMIC else "")
+        name = Reader(self.source(start)).table_name() if target.element == DYNAMIC else ""
+        is_varchar = not {"varchar", "varying"}.isdisjoint(self.words[start : self.place])
+        return nodes.Cast(term, target, name, is_varchar=is_varchar)
 
     def _parenthesized(self) -> list[Term]:
         self.place += 1

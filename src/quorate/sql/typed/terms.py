@@ -7,11 +7,12 @@ from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
-from quorate.sql.typed.enum_casts import with_checked_labels
+from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.key_lookups import key_lookups
 from quorate.sql.typed.late_terms import delayed, late_terms
 from quorate.sql.typed.nodes import Operation, Term
-from quorate.sql.typed.operands import Value, coerced, common_name, comparable, unified
+from quorate.sql.typed.operands import ASCII, ASCII_NAMES, BYTEWISE, Value, coerced, common_name, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
@@ -92,7 +93,7 @@ def _indexed_filter(term: Term, scope: Scope) -> str:
     condition = _truth(term, scope)
     if scope.unit.facts.has(term, Role.VOLATILE):  # a lookup repeats its operands
         return condition.sql
-    return with_term_index(condition, scope)
+    return _chained("and", [*key_lookups(term, scope), with_term_index(condition, scope)])
 
 
 def row_count(term: Term | None, default: int, scope: Scope) -> str:
@@ -167,9 +168,10 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         value = scope.value(inner)
     inner_name = value.name if _has_own_name(inner) else ""
     name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or target.element.name
-    collation = collation or value.collation * (value.collation == "binary" and target.name == TEXT.name)
-    result = coerced(value, target, "explicit")._replace(name=name, collation=collation)
-    return result if collation == value.collation else with_checked_labels(term, result)
+    if not collation and value.collation in BYTEWISE and target.element.name == TEXT.name:
+        collation = value.collation
+    result = coerced(value, target, "explicit")._replace(name=name, collation=collation, is_varchar=term.is_varchar)
+    return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 
 
 def _has_own_name(term: Term) -> bool:
@@ -193,13 +195,20 @@ def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Va
         values = [coerced(one, target if is_nested else target.element, "explicit") for one in values]
     if not values:
         return Value("'{}'", UNKNOWN, is_nullable=False, name="array")
-    return applied("array_of_arrays" if is_nested else "array_of", values)._replace(is_nullable=False, name="array")
+    if values[0].type.name == "bpchar":
+        values = unified(values, "ARRAY")
+    array = applied("array_of_arrays" if is_nested else "array_of", values)
+    return array._replace(is_nullable=False, name="array", is_varchar=values[0].is_varchar)
 
 
 def _collate(term: nodes.Collate, scope: Scope) -> Value:
     value, name = scope.value(term.term), term.collation
-    if value.type.name not in (TEXT.name, "bpchar", UNKNOWN.name, DYNAMIC.name):
+    if value.type.name not in (TEXT.name, TEXT.array.name, "bpchar", UNKNOWN.name, DYNAMIC.name):
         raise sql_error("42804", f"collations are not supported by type {value.type}")
+    if folded(name) in ASCII_NAMES:
+        return value._replace(collation=ASCII)
+    if value.type.is_array and _ENGLISH.fullmatch(name):
+        return value._replace(collation="")
     return value._replace(collation=known_collation(name) or name)
 
 
@@ -209,13 +218,15 @@ def known_collation(name: str) -> str:
 
 
 def _case(term: nodes.Case, scope: Scope) -> Value:
-    *results, last = unified([*(scope.value(one) for _, one in term.branches), scope.value(term.otherwise)], "CASE")
+    results = [scope.value(one) for _, one in term.branches]
+    last, *results = unified([scope.value(term.otherwise), *results], "CASE")  # ELSE has the first say in the type
+    check_labels([last, *results], scope.unit)
     if term.subject is None:
         subject, *conditions = ["", *(_truth(one, scope).sql for one, _ in term.branches)]
     else:
-        subject, *conditions = comparable(
-            [scope.value(term.subject), *(scope.value(one) for one, _ in term.branches)], "="
-        )
+        compared = [scope.value(term.subject), *(scope.value(one) for one, _ in term.branches)]
+        check_labels(compared, scope.unit)
+        subject, *conditions = comparable(compared, "=")
     scope.refuse_sets(term, "CASE")
     branches = "".join(f" WHEN {condition} THEN {one.sql}" for condition, one in zip(conditions, results, strict=True))
     is_nullable = last.is_nullable or any(one.is_nullable for one in results)
@@ -295,10 +306,12 @@ def _may_be_indexed(term: Term, scope: Scope) -> bool:
     return any(origin.source.relation for one in facts.find(term, Role.COLUMN) for origin in facts.mark(one).origins)
 
 
-def _compared(rows: Sequence[Sequence[Value]], operator: str) -> list[tuple[str, ...]]:
+def _compared(rows: Sequence[Sequence[Value]], operator: str, scope: Scope) -> list[tuple[str, ...]]:
     """Like `comparable`, for rows."""
     for row in rows:
         _check_width(row, len(rows[0]))
+    for column in zip(*rows, strict=True):
+        check_labels(column, scope.unit)
     return list(zip(*(comparable(column, operator) for column in zip(*rows, strict=True)), strict=True))
 
 
@@ -320,12 +333,12 @@ def _comparison(term: Operation, scope: Scope) -> Value:
     left, right, operator = _fields(term.operands[0], scope), term.operands[1], term.name.upper()
     if len(left) > 1 and isinstance(right, nodes.Subquery):
         rows = at_most_one(scope.rows(right.query).kept(scope.unit)).plain()
-        first, second = _compared([left, rows.columns], term.name)
+        first, second = _compared([left, rows.columns], term.name, scope)
         return Value(f"({_row(first)} {operator} ({rows.text(second)}))", BOOL)
     others = _fields(right, scope)
     if isinstance(right, nodes.Collate):
         left[0] = left[0]._replace(collation=others[0].collation)
-    return Value(f"({f' {operator} '.join(map(_row, _compared([left, others], term.name)))})", BOOL)
+    return Value(f"({f' {operator} '.join(map(_row, _compared([left, others], term.name, scope)))})", BOOL)
 
 
 def _in_list(term: Operation, scope: Scope) -> Value:
@@ -340,11 +353,11 @@ def _in_list(term: Operation, scope: Scope) -> Value:
                 row[0] = coerced(row[0], rows[0][0].type)
     if len(rows[0]) > 1:
         scope.move_into_subquery(items)
-    return _membership(rows)
+    return _membership(rows, scope)
 
 
-def _membership(rows: list[list[Value]]) -> Value:
-    first, *others = _compared(rows, "=")
+def _membership(rows: list[list[Value]], scope: Scope) -> Value:
+    first, *others = _compared(rows, "=", scope)
     items = ", ".join(map(_row, others))
     return Value(
         f"({_row(first)} IN ({f'SELECT * FROM (VALUES {items})' if len(first) > 1 and items else items}))", BOOL
@@ -369,7 +382,7 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
     is_membership = term.is_membership
     if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
-        found = _membership([_fields(one, scope) for one in (term.left, *items)])
+        found = _membership([_fields(one, scope) for one in (term.left, *items)], scope)
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
         rows = scope.rows(term.right.query).kept(scope.unit)
@@ -379,17 +392,19 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
             raise unsupported("a function with effects in ANY or ALL of a subquery", "compare with ARRAY(subquery)")
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()
+        check_labels([left[0]._replace(sql="NULL", type=left[0].type.array), array], scope.unit)
         if array.type == UNKNOWN:
             array = coerced(array, (TEXT if left[0].type in (UNKNOWN, DYNAMIC) else SqlType(left[0].type.name)).array)
         scope.move_into_subquery(term.right)
         elements = applied("unnest", [array])
-        rows = Rows(set_columns(elements, alias), after=f" FROM json_each((SELECT {elements.sql})) AS {alias}")
+        columns = [one._replace(is_varchar=array.is_varchar) for one in set_columns(elements, alias)]
+        rows = Rows(columns, after=f" FROM json_each((SELECT {elements.sql})) AS {alias}")
     if is_membership:
-        first, second = _compared([left, rows.columns], "=")
+        first, second = _compared([left, rows.columns], "=", scope)
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
     else:
         scope.move_into_subquery(term.left)
-        tests = [_test_of_each(term.operator, left, rows.columns)]
+        tests = [_test_of_each(term.operator, left, rows.columns, scope)]
         if scope.unit.facts.has(term.left, Role.VOLATILE):
             tests += scope.row_columns()
         decisive = 0 if term.is_all else 1
@@ -399,9 +414,9 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     return Value(f"iif({array.sql} IS NULL, NULL, {sql})" if array and array.is_nullable else sql, BOOL)
 
 
-def _test_of_each(operator: str, left: list[Value], right: list[Value]) -> str:
+def _test_of_each(operator: str, left: list[Value], right: list[Value], scope: Scope) -> str:
     if operator in _COMPARISONS:
-        first, second = _compared([left, right], operator)
+        first, second = _compared([left, right], operator, scope)
         return f"({_row(first)} {operator.upper()} {_row(second)})"
     _check_width([*left, *right], 2)
     test = _binary(operator, [*left, *right])
@@ -442,6 +457,8 @@ def _operation(term: Operation, scope: Scope) -> Value:
     values = [scope.value(one) for one in operands]
     if name == "raise":
         return Value(f"RAISE({', '.join([values[0].sql[1:-1], *(one.sql for one in values[1:])])})", DYNAMIC)
+    if name in ("@>", "<@", "&&"):
+        check_labels(values, scope.unit)
     shown = values[0].name * (name in ("subscript", "array_slice"))
     while name == "subscript" and len(values) > 2 and not values[0].type.is_array:
         values[:2] = [applied(name, values[:2])]

@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property, lru_cache
 from typing import Final, TypeAlias
@@ -29,6 +30,7 @@ from quorate.sql.typed.schema.model import (
     listed,
 )
 from quorate.sql.typed.schema.stored import read_index, read_table, read_view
+from quorate.sql.typed.schema.stored_keys import stored_keys
 from quorate.sql.typed.schema.texts import INTERNAL, note_after, with_renamed_columns
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import library
@@ -158,11 +160,18 @@ class Catalog:
                 ),
                 definition=self.by_name[folded(name)].sql,
                 unique_keys=tuple(frozenset(map(folded, one.columns)) for one in keys),
+                stored_keys=stored_keys(table.all_indexes, bare._replace(is_typed=table.is_typed), self.by_name),
+                hides_another=folded(name) in self._hidden,
                 key=tuple(map(folded, table.primary_key)),
                 is_typed=table.is_typed,
                 query=table.query if table.is_typed else "",
             )
         return self._relations.get(name)
+
+    @cached_property
+    def _hidden(self) -> set[str]:
+        counts = Counter(folded(one.name) for one in self.entries if one.kind != "trigger")
+        return {name for name, count in counts.items() if count > 1}
 
     def _table(self, entry: SchemaEntry) -> TableDefinition:
         table, renames = read_table(entry.sql)

@@ -6,6 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.operands import ASCII, ASCII_NAMES
 from quorate.sql.typed.relations import Relation, StoredForm, TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.old_forms import DURATION_FORM, JSON_FORM, JSONB_FORM, decimal_reading
@@ -157,6 +158,8 @@ def typed_column(column: ColumnDefinition) -> TypedColumn:
     """Return what the compiler knows about a column."""
     stored = column.stored
     collation = "binary" if column.is_bytewise else ""
+    if column.is_bytewise and folded(column.collation) in ASCII_NAMES and column.collation != "C":
+        collation = ASCII  # see `DECLARED_C`
     if column.labels:
         collation = enum_collation(column.labels, is_array=column.type.is_array)
     elif stored.collation not in ("binary", "") and not stored.collation.startswith("pg_"):
@@ -172,6 +175,7 @@ def typed_column(column: ColumnDefinition) -> TypedColumn:
         is_generated=bool(column.generated),
         has_old_default=bool(stored.default and not column.default),
         identity=column.identity * (column.is_typed and not column.is_nullable),
+        is_varchar=column.type.element.name == "text" and (column.is_varchar or bool(column.type.modifiers)),
     )
 
 

@@ -37,6 +37,7 @@ def _is_wider(old: ColumnDefinition, new: ColumnDefinition) -> bool:
     if (
         not old.is_typed
         or old.stored.collation != new.stored.collation
+        or (old.is_bytewise and typed_column(old).collation != typed_column(new).collation)
         or (new.enum and (not old.enum or {*old.labels} - {*new.labels}))
     ):
         return False

@@ -6,7 +6,13 @@ from msgspec.structs import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
+from quorate.sql.typed.schema.model import (
+    DECLARED_C,
+    ColumnDefinition,
+    ConstraintDefinition,
+    IndexDefinition,
+    IndexPart,
+)
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlvalues import DYNAMIC, sql_error
 
@@ -50,6 +56,10 @@ class DefinitionParser(Parser):
         """Read COLLATE and a name, if they follow."""
         return self.table_name() if self.take("collate pg_catalog .", "collate") else ""
 
+    def _column_collation(self) -> str:
+        name = self.collation()
+        return DECLARED_C if name == "C" else name
+
     def storage_options(self) -> tuple[str, ...]:
         """Read WITH and TABLESPACE, which change no result."""
         options = self.enclosed_text().replace(" ", "").split(",") if self.peek() == "(" and self.take("with") else []
@@ -82,7 +92,7 @@ class DefinitionParser(Parser):
         if "serial" in self.words[start] and not enum:
             column = replace(column, identity="serial", is_nullable=False)
         column = replace(column, is_varchar=not kind.modifiers and self.words[start] in ("varchar", "character"))
-        return replace(column, type=kind, enum=enum, labels=(), collation=self.collation(), is_typed=True)
+        return replace(column, type=kind, enum=enum, labels=(), collation=self._column_collation(), is_typed=True)
 
     def with_generation(self, column: ColumnDefinition) -> ColumnDefinition:
         """Read GENERATED."""
@@ -111,7 +121,7 @@ class DefinitionParser(Parser):
                 start, _ = self.place, self.expression_text()
                 self.place -= 2 * (self.words[self.place - 2] == "collate")
                 column = replace(column, default=self.source(start))
-            elif collation := self.collation():
+            elif collation := self._column_collation():
                 column = replace(column, collation=collation)
             elif self.word in ("generated", "as"):
                 if column.generated or column.identity not in ("", "serial"):

@@ -120,16 +120,19 @@ def null_target(index: IndexDefinition, relation: Relation) -> tuple[frozenset[s
 def stored_targets(
     indexes: Iterable[IndexDefinition], relation: Relation, entries: Mapping[str, SchemaEntry]
 ) -> dict[tuple[frozenset[str], str], str]:
-    """Map the compiled keys and condition of the unique indexes on converted columns to their stored text.
+    """Map the compiled keys and condition of unique indexes on expressions or converted columns to their text.
 
-    SQLite finds the index for ON CONFLICT by its text. The text that reads an untyped column depends on the release
+    SQLite finds the index for ON CONFLICT by its text. That text depends on the release
     and the models of the client that has created the index.
     """
     converted = {name for name, column in relation.columns.items() if column.form}
     targets = {}
     for index in indexes:
         entry = entries.get(folded(NULLS_PREFIX + index.name)) or entries.get(folded(index.name))
-        if not (converted and entry and index.is_typed and index.is_unique) or converted.isdisjoint(names_in(entry)):
+        if not (entry and index.is_typed and index.is_unique):
+            continue
+        has_expression = index.condition or any(one.expression for one in index.parts)
+        if not has_expression and converted.isdisjoint(map(folded, index.columns)):
             continue
         with contextlib.suppress(sqlite3.Error):  # without those models, its columns may have other types
             values = [compile_expression(one.value, relation) for one in index.parts]

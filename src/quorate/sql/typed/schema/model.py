@@ -4,11 +4,19 @@ Where `is_typed` is false, a connection without a dialect has made the definitio
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType
+
+DECLARED_C: Final = "Posix"
+"""What a column with COLLATE "C" stores: a spelling of its synonym, which every release accepts.
+
+"C" itself is what the option `collation=C` stores, and what earlier releases stored for that option and for
+the clause alike. Those columns know the case of all letters, as with "C.utf8", and their programs rely on it.
+"""
 
 
 def listed(names: Iterable[str]) -> str:
@@ -57,6 +65,11 @@ class ColumnDefinition(Part, frozen=True):
     # Whether some rows may be older than the column. SQLite reads the stored default for those.
     is_sparse: bool = False
     stored: StoredColumn = StoredColumn()
+
+    @property
+    def shown_collation(self) -> str:
+        """The name of its collation in PostgreSQL."""
+        return "C" if self.collation == DECLARED_C else self.collation
 
 
 class IndexPart(Part, frozen=True):

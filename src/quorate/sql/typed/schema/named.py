@@ -203,7 +203,7 @@ def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before:
             using = (
                 f"array_replace({using}, {before}, {after})"
                 if column.type.is_array
-                else f"CASE {using} WHEN {before} THEN {after} ELSE {using} END"
+                else f"CASE {using} WHEN {before} THEN {after} ELSE CAST({using} AS text) END"
             )
         default = (column.stored.default if column.default and not column.type.is_array else column.default).replace(
             before, after

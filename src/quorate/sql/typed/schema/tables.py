@@ -63,7 +63,14 @@ def _create(
         source = query
         query, shown = compiled_query(editor, source, tuple(one.name for one in columns))
         columns = tuple(
-            ColumnDefinition(one.name, one.type, collation="C" * one.is_bytewise, enum=enum, labels=one.labels)
+            ColumnDefinition(
+                one.name,
+                one.type,
+                is_varchar=one.is_varchar,
+                collation=one.collation or ("C" if one.is_bytewise else ""),
+                enum=enum,
+                labels=one.labels,
+            )
             for one, enum in zip(shown, enum_types_of(editor, source, shown), strict=True)
         )
     if len({folded(one.name) for one in columns}) < len(columns):

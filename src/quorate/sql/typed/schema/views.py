@@ -11,13 +11,14 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.compiler import Compiled, compile_statement
 from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
+from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.index_texts import HELPER
-from quorate.sql.typed.schema.model import ColumnDefinition, StoredColumn, TableDefinition, listed
+from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import unsupported
@@ -55,8 +56,15 @@ def compiled_query(editor: Editor, query: str, names: tuple[str, ...]) -> tuple[
 
 def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
     kind, stored = TEXT if column.type == UNKNOWN else column.type, StoredColumn("text", column.stored_collation)
+    is_bytewise = column.collation in BYTEWISE and not kind.is_array
     return ColumnDefinition(
-        name, kind, is_bytewise=column.collation == "binary", labels=labels_of(column.collation), stored=stored
+        name,
+        kind,
+        is_varchar=column.is_varchar and not kind.modifiers,
+        collation=DECLARED_C if is_bytewise and column.collation == ASCII else "",
+        is_bytewise=is_bytewise,
+        labels=labels_of(column.collation),
+        stored=stored,
     )
 
 
