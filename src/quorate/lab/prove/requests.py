@@ -360,7 +360,7 @@ class _Proof:
         if plan.is_shifted:
             stage.shift()
         run = Interleaving(stage, self._requests, plan)
-        stage.servers.begin_run(is_shifted=plan.is_shifted)
+        stage.servers.begin_run(is_race=self._card.kind == "race", is_shifted=plan.is_shifted)
         stage.run(run.main())
         run.trace.outcome.update(stage.servers.outcome())
 

@@ -89,10 +89,10 @@ class Relation:
     # Such as `TRIGGER "audit"` → the words that enable it.
     reactions: dict[str, str] = field(default_factory=dict)
 
-    def leaves(self) -> list["Relation"]:
-        """Return the tables that store its rows."""
+    def family(self) -> list["Relation"]:
+        """Return it with all its partitions."""
         if self.kind == "p":
-            return [leaf for partition in self.partitions for leaf in partition.leaves()]
+            return [self, *(one for partition in self.partitions for one in partition.family())]
         return [self]
 
 
@@ -153,7 +153,7 @@ class Catalog:
                 if has_action:
                     self.consequences.of_write[parent.name].targets.add(table.name)
                 if not can_wait:
-                    parent.referrers += [Referrer(leaf, columns, others) for leaf in table.leaves()]
+                    parent.referrers += [Referrer(one, columns, others) for one in table.family()]
 
     def _read_code(self) -> None:
         known = self.consequences

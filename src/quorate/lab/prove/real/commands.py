@@ -1,10 +1,13 @@
-"""Makes points of what redis-py sends to a real Redis. A pipeline, a transaction or a script is one point."""
+"""Makes points of what redis-py sends to a real Redis. A transaction or a script is one point."""
 
+import fcntl
 import functools
 import hashlib
 import io
 import math
 import select
+import sys
+import termios
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -33,6 +36,7 @@ _BLOCKING: Final = {
     b"BZMPOP": 1,
 }  # fmt: skip
 _POLL_S: Final = 0.1
+_ROUND_TRIP_COUNT_MAX: Final = 100
 
 
 @dataclass
@@ -50,6 +54,8 @@ class RedisCommands:
 
     def __init__(self, links: Links, keepers: dict[str, Keeper]) -> None:
         self.published: list[_Command] = []
+        # Other clients may come between the commands of a pipeline. A crash does not, because they are sent at once.
+        self.splits_pipelines = False
         self._links = links
         self._keepers = keepers
         self._sessions: dict[object, _Session] = {}
@@ -95,10 +101,24 @@ class RedisCommands:
         if connection not in self._sessions:
             raise self._links.refuse("uses a connection to Redis that the test has opened; use a client with a pool")
         commands = _parsed(b"".join(packed))
+        try:
+            for part in _atomic_parts(commands) if self.splits_pipelines else [commands]:
+                self._send_part(real, connection, keeper, part)
+        except TimedOut as lost:
+            connection.disconnect()
+            raise driver.TimeoutError(str(lost)) from None
 
+    def _send_part(self, real: Any, connection: Any, keeper: Keeper, commands: list[_Command]) -> None:
         def send() -> None:
-            _really(real, connection, connection.pack_commands(commands), check_health=False)
-            is_ready(connection._sock.fileno(), select.POLLIN, PATIENCE_S * 1000)
+            """Return when the server has begun to answer. Earlier replies of a pipeline are still unread."""
+            with _outside():
+                unread_bytes = _unread_bytes(connection._sock)
+                real(connection, connection.pack_commands(commands), check_health=False)
+                is_ready(connection._sock.fileno(), select.POLLIN, PATIENCE_S * 1000)
+                for _ in range(_ROUND_TRIP_COUNT_MAX):  # the buffer of the socket may be full
+                    if _unread_bytes(connection._sock) > unread_bytes:
+                        break
+                    keeper.ask("PING")
 
         session = self._sessions[connection]
         effective = self._effective(session, keeper, commands)
@@ -118,18 +138,14 @@ class RedisCommands:
             watched = {key for one in self._sessions.values() for key in one.watched}
             self._owners.update(dict.fromkeys(keeper.end_command(watched), _running_incarnation()))
 
-        try:
-            if any(command[0] in _BLOCKING for command, _ in effective):
-                self._poll(keeper, effective, run)
-            elif effective:
-                self._links.points.visit(_point_of(effective), run)
-            elif session.watched:
-                run()
-            else:
-                send()
-        except TimedOut as lost:
-            connection.disconnect()
-            raise driver.TimeoutError(str(lost)) from None
+        if any(command[0] in _BLOCKING for command, _ in effective):
+            self._poll(keeper, effective, run)
+        elif effective:
+            self._links.points.visit(_point_of(effective), run)
+        elif session.watched:
+            run()
+        else:
+            send()
 
     def _effective(self, session: _Session, keeper: Keeper, commands: list[_Command]) -> list[tuple[_Command, Usage]]:
         """Return the commands that will use keys when these are sent."""
@@ -226,6 +242,20 @@ def _point_of(effective: list[tuple[_Command, Usage]]) -> Point:
             point.committed.update(usage.keys)
     point.text = "; ".join(texts)
     return point
+
+
+def _unread_bytes(sock: Any) -> int:
+    return int.from_bytes(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)), sys.byteorder)
+
+
+def _atomic_parts(commands: list[_Command]) -> list[list[_Command]]:
+    parts: list[list[_Command]] = []
+    for command in commands:
+        if parts and parts[-1][0] == [b"MULTI"] and parts[-1][-1] != [b"EXEC"]:
+            parts[-1].append(command)
+        else:
+            parts.append([command])
+    return parts
 
 
 def _parsed(data: bytes) -> list[_Command]:

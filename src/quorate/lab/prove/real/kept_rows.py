@@ -208,7 +208,7 @@ class KeptRows:
 
     def _check_rights(self, one: Relation) -> None:
         """Find missing rights before the first write, and not after it."""
-        if one in self._checked:
+        if one in self._checked or one.kind == "p":
             return
         self._checked.add(one)
         needs = [f"has_table_privilege(oid, '{verb}')" for verb in _RIGHTS.get(one.kind, ())]

@@ -70,11 +70,12 @@ class RealServers:
         self._redis.published.clear()
         return self._first
 
-    def begin_run(self, *, is_shifted: bool) -> None:
+    def begin_run(self, *, is_race: bool, is_shifted: bool) -> None:
         """Put back what the last run has changed. Call this after the run has installed its own hooks."""
         for keeper in self._keepers:
             keeper.undo_run()
         self.links.is_shifted = is_shifted
+        self._redis.splits_pipelines = is_race
         if self._has_redis:
             self._points.wrap(Incarnation, "stall", self._sleep)
 
