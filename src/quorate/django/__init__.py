@@ -13,10 +13,10 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def client() -> "SyncDatabase":
-    """Return the client for the cluster of the project's database. The process shares it, so do not close it."""
-    from quorate.django.locations import locate_service
+    """Return the client for the cluster of the database, or else of TASKS. It is shared, so do not close it."""
+    from quorate.django.locations import locate_project
 
-    return locate_service("").client
+    return locate_project().client
 
 
 @overload

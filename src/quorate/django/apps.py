@@ -1,6 +1,7 @@
-"""The entry in INSTALLED_APPS, which only the command `quorate_worker` needs."""
+"""The entry in INSTALLED_APPS, for the commands and for tickets."""
 
 from django.apps import AppConfig
+from django.db.models.signals import post_migrate
 
 
 class QuorateConfig(AppConfig):
@@ -8,3 +9,12 @@ class QuorateConfig(AppConfig):
 
     name = "quorate.django"
     label = "quorate"
+
+    def ready(self) -> None:
+        """Declare the databases that can have tickets."""
+        from quorate.django.locations import project_url
+        from quorate.django.tickets.source import declare_sources
+
+        if project_url() is not None:
+            for source in declare_sources():
+                post_migrate.connect(source.forget_probes, sender=self)

@@ -13,13 +13,14 @@ import functools
 import inspect
 import logging
 import threading
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, TypeVar, cast
 
 from django.db import close_old_connections, connections, transaction
 
+from quorate.django.tickets.blocks import block_on_postgresql, is_in_transaction
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts, handler_calls, running_loop
+from quorate.services import attempts, handler_calls, running_loop, tickets
 from quorate.sql import _joined_sources
 
 log = logging.getLogger("quorate.workers")
@@ -38,10 +39,23 @@ _OWN_STATE: Final = (
 )
 
 
-def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Callable[..., T]:
-    """Return a function for a worker, given the objects of its decorators `atomic`. Other callers notice no change."""
+def watch_blocks(blocks: Iterable[Any]) -> None:
+    """Decide at each call what the objects of some decorators `atomic` do."""
     for block in blocks:
         block._recreate_cm = functools.partial(_entered, block)  # what a ContextDecorator enters at each call
+
+
+def _source_of(wrapper: Any) -> tickets.TicketSource | None:
+    """Return the source of a connection to PostgreSQL on which the running handler can write its receipt."""
+    source: Any = tickets.source_named(wrapper.alias)
+    if source is None or tickets.current_duty() is None or not source.is_enabled(wrapper):
+        return None
+    return cast("tickets.TicketSource", source)
+
+
+def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Callable[..., T]:
+    """Return a function for a worker, given the objects of its decorators `atomic`. Other callers notice no change."""
+    watch_blocks(blocks)
 
     def call(*args: object, **options: object) -> T:
         result = function(*args, **options)
@@ -88,25 +102,35 @@ def _declared_block(function: object, block: Any) -> Any:
     if handler is None and attempt is None:  # no worker runs it
         return block
     wrapper = transaction.get_connection(block.using)
-    if not hasattr(wrapper, "_joining"):
+    source = _source_of(wrapper)
+    if source is None and not hasattr(wrapper, "_joining"):
         reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django"'
+        if wrapper.vendor == "postgresql":
+            reason = 'it has no tickets; add "quorate.django" to INSTALLED_APPS, give TASKS a LOCATION, and run migrate'
     elif not wrapper.settings_dict["AUTOCOMMIT"]:
         reason = "its setting AUTOCOMMIT is off"
     elif handler is None or attempt is None or handler.thread_id != threading.get_ident():
         reason = "the function does not run in the thread of a handler that is a plain `def`"
-    elif not wrapper._is_joined and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
+    elif source is None and not wrapper._is_joined and is_in_transaction(wrapper):
         reason = "another transaction is open; put exactly_once around it"
     else:
         layers = handler.layers
         above = layers[: layers.index(function)] if function in layers else layers
+        if source is not None:
+            return block_on_postgresql(source, block, handler_calls.modules_of(above), is_required=True)
         return _block_of_handler(block, handler_calls.modules_of(above), is_required=True)
     raise UsageError(f"exactly_once cannot commit the database {wrapper.alias!r} with this handler: {reason}")
 
 
-def _entered(block: Any) -> contextlib.AbstractContextManager[None]:
+def _entered(block: Any) -> Any:
     handler = handler_calls.running.get()
     above = handler.blocks.get(block) if handler else None
-    if above is not None and running_loop() is not None:  # from Python 3.15 on, the block is entered in the coroutine
+    wrapper = transaction.get_connection(block.using)
+    if not hasattr(wrapper, "_joining"):
+        is_own = handler is not None and handler.thread_id == threading.get_ident() and running_loop() is None
+        if is_own and above is not None and wrapper.settings_dict["AUTOCOMMIT"] and (source := _source_of(wrapper)):
+            return block_on_postgresql(source, block, above, is_required=False)
+    elif above is not None and running_loop() is not None:  # from Python 3.15 on, the block is entered in the coroutine
         raise UsageError(_NOT_ASYNCHRONOUS)
     return _block_of_handler(block, above, is_required=False)
 

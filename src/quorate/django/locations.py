@@ -19,6 +19,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase
+from quorate.client import Database
 from quorate.common.slots import place_of
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of
@@ -68,10 +69,13 @@ class Location:
     def _group_count(self) -> int:
         db = self.client
         if "groups" not in (known := db._inner.extensions):
-            known["groups"] = json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"].get(
-                "groups", 1
-            )
+            db._loop.run(self.count_groups(db._inner))
         return int(known["groups"])
+
+    async def count_groups(self, db: Database) -> None:
+        """Ask any client of the cluster for what `queue_name` needs, so that it does not block."""
+        if "groups" not in (known := self.client._inner.extensions):
+            known["groups"] = json.loads(await db.executor.admin([b"STATUS"]))["counters"].get("groups", 1)
 
     def queue_name(self, name: str, *, prefix: str = "") -> str:
         """Return the full name of a queue: NAME:QUEUE, with a number if that puts it into the group of the database.
@@ -235,3 +239,17 @@ def locate_service(url: str) -> Location:
             f"no entry of DATABASES is in Quorate, so a cache or task backend needs a LOCATION: {_SCHEME}host:port/name"
         )
     return _locate(url, "", "", is_for_tests=_is_testing())
+
+
+def project_url() -> str | None:
+    """Return "" if a database is in Quorate, or else the first LOCATION in TASKS; None if there is neither."""
+    if any(is_url(one["NAME"]) for one in connections.settings.values()):
+        return ""
+    backends = getattr(project_settings, "TASKS", {})
+    urls = (one.get("OPTIONS", {}).get("LOCATION") for one in (backends.get("default", {}), *backends.values()))
+    return next(filter(is_url, urls), None)
+
+
+def locate_project() -> Location:
+    """Return the location for `client` and for tickets."""
+    return locate_service(project_url() or "")

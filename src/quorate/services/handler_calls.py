@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.services import held_functions
+from quorate.services.tickets import duties
+from quorate.services.tickets.sources import registry
 
 log = logging.getLogger("quorate.workers")
 
@@ -63,9 +65,16 @@ def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None
         joined: Callable[..., T] = next(
             (one._joining(plain, blocks) for one in found if hasattr(one, "_joining")), plain
         )
+        duty = duties.current_duty()
+        if duty is not None:
+            for source in registry.sources:
+                source.watch_blocks(blocks)
         with contextlib.ExitStack() as ending:
             ending.callback(running.reset, running.set(HandlerCall(layers, blocks, threading.get_ident(), ending)))
-            return joined(*args, **options)
+            if duty is None:
+                return joined(*args, **options)
+            result: T = duty.call(functools.partial(joined, *args, **options))
+            return result
 
     return call
 

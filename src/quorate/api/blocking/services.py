@@ -22,6 +22,7 @@ from quorate.services import (
     Workflow,
     WorkflowWorker,
     stop_on_sigterm,
+    tickets,
 )
 from quorate.services import (
     workflows as _workflows,
@@ -72,6 +73,11 @@ class SyncServices(SyncStateServices):
         **kwargs: object,
     ) -> SyncRun[T]:
         """Like `start`, when a transaction is applied. The run does not exist before that."""
+        if outbox := tickets.outbox_of(tx):
+            draft: Any = tickets.Outbox(outbox.source)  # only this thread may use the connection
+            run = self._loop.run(self._inner.start_in(draft, workflow, *args, id=id, **kwargs))
+            outbox.add(*draft.waiting)
+            return SyncRun(self._loop, run)
         if hasattr(tx, "_join"):  # its connection cannot be used from the event loop
             steps: list[Any] = []
             later: Any = SimpleNamespace(_join=steps.append)

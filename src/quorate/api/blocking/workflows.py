@@ -8,7 +8,7 @@ from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
 from quorate.api.blocking.store import SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
-from quorate.services import Run, Span, workflows
+from quorate.services import Run, Span, tickets, workflows
 
 T = TypeVar("T")
 
@@ -34,6 +34,9 @@ class SyncRun(Twin[Run[T]]):
         key: str | None = None,
     ) -> None:
         """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
+        if outbox := tickets.outbox_of(tx):
+            outbox.add(self._inner._ticket_for(workflows.runs.signal_event(name, value, key)))
+            return
         send: Any = self._loop.run(self._inner._sender(name, value, key, None))
         if isinstance(tx, SyncTransaction):
             tx._loop.run(send(tx._inner))

@@ -20,12 +20,14 @@ from quorate.django.tasks.records import (
     Progress,
     find_task,
     progress_key,
+    progress_part,
     read_progress,
     to_result,
 )
 from quorate.django.tasks.values import to_plain
+from quorate.django.tickets import tasks as task_tickets
 from quorate.kernel.errors import UsageError
-from quorate.services import Queue, to_seconds
+from quorate.services import Queue, tickets, to_seconds
 
 _DEFAULTS: Final[dict[str, Any]] = {
     "LOCATION": "",
@@ -85,7 +87,7 @@ class QuorateBackend(BaseTaskBackend):
                 "limit": self.options["LIMIT"],
             }
             no_client: Any = None
-            Queue(no_client, "check", **self.queue_options)
+            self._unnamed_queue = Queue(no_client, "check", **self.queue_options)
         except UsageError as cause:
             raise ImproperlyConfigured(f"the OPTIONS of TASKS[{alias!r}] are invalid: {cause}") from cause
 
@@ -131,19 +133,31 @@ class QuorateBackend(BaseTaskBackend):
 
     def _put(self, call: Call, progress: Progress) -> None:
         location = self.location
-        queue = location.client.queue(location.queue_name(call.queue_name))
         delay_s = max(0.0, (call.run_after or 0) - time.time())
         options: dict[str, Any] = {"key": call.id, "priority": call.priority, "delay": delay_s}
+
+        def queue() -> Any:  # its name needs the cluster, unlike a ticket
+            return location.client.queue(location.queue_name(call.queue_name))
+
         transactions = _open_transactions()
         for connection in transactions:
             if isinstance(connection, DatabaseWrapper) and connection.location.can_commit_queues_of(location):
-                queue.put_in(connection, call, **options)
+                queue().put_in(connection, call, **options)
                 connection.uncommitted_tasks.append((call.id, progress))
                 return
-        if blocks := [one for one in transactions if one.in_atomic_block]:  # no commit can include both
-            blocks[0].on_commit(functools.partial(queue.put, call, **options))
+        blocks = [one for one in transactions if one.in_atomic_block]
+        if outbox := task_tickets.outbox_for(location, blocks):
+            put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)
+            put.queue = call.queue_name
+            put.backend = self.alias
+            put.outcome_part = progress_part(call.id)
+            outbox.add(tickets.NewTicket(put, progress.call, id=call.id[:_RANDOM_COUNT]))
+            if task_tickets.never_commits(blocks):  # for `captureOnCommitCallbacks`
+                blocks[0].on_commit(lambda: queue().put(call, **options))
+        elif blocks:  # no commit can include both
+            blocks[0].on_commit(functools.partial(queue().put, call, **options))
         else:
-            queue.put(call, **options)
+            queue().put(call, **options)
 
     def get_result(self, result_id: str) -> Any:
         """Return the state of a task. Raise TaskResultDoesNotExist if it was never committed, or is no longer kept."""
@@ -158,6 +172,18 @@ class QuorateBackend(BaseTaskBackend):
         for connection in _open_transactions():
             if own := dict(getattr(connection, "uncommitted_tasks", ())).get(result_id):
                 return own, "READY"
+        ticket_id = result_id[:_RANDOM_COUNT]
+        is_uncommitted = task_tickets.is_uncommitted(ticket_id)
+        if not is_uncommitted and (found := self._find_in_cluster(result_id, queue_name)):
+            return found
+        payload = task_tickets.read_open_ticket(ticket_id)
+        if payload is not None:
+            return Progress(call=payload), "READY"
+        if is_uncommitted or not task_tickets.sources():
+            return None
+        return self._find_in_cluster(result_id, queue_name)  # it may have arrived since the first look
+
+    def _find_in_cluster(self, result_id: str, queue_name: str) -> tuple[Progress, str] | None:
         location = self.location
         queue = location.client.queue(location.queue_name(queue_name))
         # In this order, because a worker stores the outcome before the job ends.
@@ -207,3 +233,5 @@ class QuorateBackend(BaseTaskBackend):
                 progress.store_in(tx, queue._inner, call.id, self.keep_s)
 
         queue._loop.run(queue._inner.db.run(fail))
+        for source in task_tickets.sources():
+            source.wake([call.id[:_RANDOM_COUNT]])

@@ -14,7 +14,7 @@ from django.utils.module_loading import import_string
 from quorate.client import Transaction
 from quorate.common import queue_messages
 from quorate.django.tasks.framework import InvalidTask, base
-from quorate.django.tasks.values import RESULT, from_plain
+from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.services import Queue, decode, objects
 
 START_STORED_AFTER_S: Final = 0.1
@@ -67,7 +67,12 @@ class Progress(msgspec.Struct, kw_only=True):
 
 def progress_key(queue: Queue, result_id: str) -> bytes:
     """Return the key of a `Progress`. As a part of the queue, it shares its Raft group, permissions and deletion."""
-    return b"%bdjango:%b" % (queue_messages.parts_prefix(queue.key), result_id.encode())
+    return queue_messages.parts_prefix(queue.key) + progress_part(result_id)
+
+
+def progress_part(result_id: str) -> bytes:
+    """Return the end of that key."""
+    return b"django:" + result_id.encode()
 
 
 async def read_progress(queue: Queue, result_id: str) -> Progress | None:
@@ -75,6 +80,17 @@ async def read_progress(queue: Queue, result_id: str) -> Progress | None:
     if (data := await queue.db.get(progress_key(queue, result_id))) is None:
         return None
     return msgspec.msgpack.decode(await queue.payloads.load(data, "the result of the task"), type=Progress)
+
+
+def encode_result(task: Any, value: object) -> bytes:
+    """Return the result of a task for its receipt."""
+    exact: dict[str, str] = {}
+    return objects.encode_large([to_plain(task, RESULT, value, exact), exact], "the result")
+
+
+def decode_result(task: Any, data: bytes) -> object:
+    """Return the result in a receipt."""
+    return from_plain(task, RESULT, *decode(data, Any, "the result of the task"))
 
 
 def find_task(path: str) -> Any:

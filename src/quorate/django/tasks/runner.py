@@ -24,6 +24,8 @@ from quorate.django.tasks.records import (
     START_STORED_AFTER_S,
     Call,
     Progress,
+    decode_result,
+    encode_result,
     find_task,
     progress_key,
     read_progress,
@@ -132,6 +134,7 @@ class _Attempt:
         self._job = job
         self._progress = Progress.of(job.payload)
         self._is_saved = False
+        self._value: object = None
         self._noting: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
@@ -179,7 +182,7 @@ class _Attempt:
             self._call()
         except BaseException as error:
             is_conflict = job._tx is not None and job.tx._maybe_note_conflict(error)
-            if not (is_conflict or self._is_over) and self._record_failure(error):
+            if not (is_conflict or self._is_over or job._is_excused) and self._record_failure(error):
                 raise Drop(f"{type(error).__name__}: {error}") from error
             if isinstance(error, Exception):
                 raise
@@ -203,8 +206,12 @@ class _Attempt:
         args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
         loop = on_shared_loop() if iscoroutinefunction(task.func) else contextlib.nullcontext()
+        if self._job._ticket is not None:
+            self._job._ticket.duty.encode = functools.partial(encode_result, task)
+            self._job._ticket.duty.decode = functools.partial(decode_result, task)
         with attempts.ForkBoundary(), loop:
             value = handler_calls.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
+        self._value = value
         progress.value = objects.encode_large(to_plain(task, RESULT, value, progress.exact), "the result")
 
     def _fail_after(self, error: BaseException) -> None:
@@ -259,10 +266,16 @@ class _Attempt:
         tx = self._db.transaction(while_held=job.held)
         try:
             tx.execute(*job._acknowledgement)
+            if job._ticket is not None and await job._ticket.close(self._value):
+                job._ticket.mark(tx)
             self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
             await job._shift.commit(job, tx)
         except (*OUTAGES, Fenced):
-            await self._save()
+            if job._ticket is not None and job._ticket.duty.ticket_source is not None:
+                # An outcome without its mark would skip the task, even if PostgreSQL then loses its rows.
+                self._progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
+            else:
+                await self._save()
         finally:
             tx.leave()
 

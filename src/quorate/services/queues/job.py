@@ -7,6 +7,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.client import Held, RangeKeyspace, RangeTransaction, Transaction
 from quorate.services.executor_calls import ExecutorCalls
+from quorate.services.tickets.jobs import JobTicket
 
 T = TypeVar("T")
 
@@ -51,6 +52,8 @@ class Job(Generic[T]):
     _is_first: bool = field(default=False, init=False, repr=False)
     # Whether a service has logged the error of this attempt in its own way.
     _is_failure_logged: bool = field(default=False, init=False, repr=False)
+    # None unless the process has a database with tickets.
+    _ticket: JobTicket | None = field(default=None, init=False, repr=False)
     _calls: ExecutorCalls | None = field(default=None, init=False, repr=False)
     _shift: _JobOwner | None = field(default=None, init=False, repr=False)
     # Gets the error of a failed attempt, also that of its commit or its time limit.
@@ -60,6 +63,10 @@ class Job(Generic[T]):
     def remaining(self) -> float:
         """Seconds until the `timeout` of the worker ends this attempt; infinite without one."""
         return self._remaining()
+
+    @property
+    def _is_excused(self) -> bool:
+        return self._ticket is not None and self._ticket.is_excused
 
     @property
     def tx(self) -> Transaction:

@@ -36,6 +36,16 @@ def _split(commands: list[list[bytes]], ids: list[int]) -> list[list[int]]:
 _PUTS: Final = Combination(_join, _split)
 
 
+def put_command(queue: bytes, put: messages.Put, group: bytes, *, is_again: bool) -> list[bytes]:
+    """Return the command that puts jobs."""
+    body = msgspec.msgpack.encode(put)
+    if is_again:
+        return [b"QUORATE.QPUTAGAIN", queue, body, group]
+    if group:
+        return [b"QUORATE.QGROUPPUT", queue, body, group]
+    return [b"QUORATE.QPUT", queue, body]
+
+
 async def send_put(db: Database, args: list[bytes]) -> list[int]:
     """Run a command that puts jobs, and return their ids."""
     ids: list[int]

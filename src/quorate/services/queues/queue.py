@@ -4,18 +4,18 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
 
-import msgspec
-
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.lookup import Counts, JobInfo, JobPage, _digest, find_job, list_jobs, wait_for_result
-from quorate.services.queues.puts import send_put
+from quorate.services.queues.puts import put_command, send_put
 from quorate.services.queues.worker import Handler, Worker
 from quorate.services.scopes import stored_name, visible_names
 from quorate.services.telemetry import observe, traceparent
+from quorate.services.tickets.calls import CommandCall, NewTicket, PutCall, line_of
+from quorate.services.tickets.sources import outbox_of, wait_for_own_offers
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
 
 T = TypeVar("T")
@@ -204,7 +204,13 @@ class Queue:
         again: bool = False,
     ) -> None:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
-        add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group, again=again))
+        if outbox := outbox_of(tx):
+            call = self._call_of(delay, key, turn, priority, group, again=again)
+            # A job may have both a key and a turn, so all jobs with either share one line.
+            line = line_of(self.key) if call.key or call.turn else ""
+            outbox.add(NewTicket(call, PayloadBatch.encode(payload), line))
+        else:
+            add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group, again=again))
 
     def _put(
         self,
@@ -218,19 +224,30 @@ class Queue:
         *,
         again: bool = False,
     ) -> list[bytes]:
-        if again and key is None:
-            raise UsageError("again=True needs a key")
-        check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX)
-        options = (_to_ms(delay, "delay"), _digest(key, "key"), _digest(turn, "turn"), priority, traceparent().encode())
+        call = self._call_of(delay, key, turn, priority, group, again=again)
+        options = (call.delay_ms, call.key, call.turn, call.priority, call.traceparent)
         encoded = PayloadBatch.of(payloads)
         stored = (self.payloads.store(tx, data) if len(data) > PAYLOAD_BYTES_MAX else data for data in encoded)
         jobs = [messages.NewJob(data, *options) for data in stored]
-        body = msgspec.msgpack.encode(messages.Put(self._capacity, jobs))
-        if again:
-            return [b"QUORATE.QPUTAGAIN", self.key, body, b"" if group is None else check_name(group, "group").encode()]
-        if group is None:
-            return [b"QUORATE.QPUT", self.key, body]
-        return [b"QUORATE.QGROUPPUT", self.key, body, check_name(group, "group").encode()]
+        return put_command(self.key, messages.Put(self._capacity, jobs), call.group, is_again=again)
+
+    def _call_of(
+        self, delay: Span, key: str | None, turn: str | None, priority: int, group: str | None, *, again: bool = False
+    ) -> PutCall:
+        """Return the checked options of a put."""
+        if again and key is None:
+            raise UsageError("again=True needs a key")
+        return PutCall(
+            queue=self.name,
+            capacity=self._capacity,
+            priority=check_integer(priority, "priority", -messages.PRIORITY_MAX, messages.PRIORITY_MAX),
+            delay_ms=_to_ms(delay, "delay"),
+            key=_digest(key, "key"),
+            turn=_digest(turn, "turn"),
+            traceparent=traceparent().encode(),
+            group=b"" if group is None else check_name(group, "group").encode(),
+            is_again=bool(again),
+        )
 
     @overload
     async def result(self, job_id: int, kind: type[T], *, timeout: Span | None = None) -> T: ...
@@ -252,6 +269,7 @@ class Queue:
 
     async def id_of(self, key: str) -> int | None:
         """Return the id of the job that was put with a key; None if there is none, or `keep_keys` has passed."""
+        await wait_for_own_offers()
         found = await self.db.get(messages.parts_prefix(self.key) + b"key:" + _digest(key, "key"))
         return None if found is None else int.from_bytes(found)
 
@@ -273,11 +291,16 @@ class Queue:
             job: Its id or key.
             running: Also cancel it if it runs. Its handler is cancelled, `job.tx` is refused, and it is not repeated.
         """
+        await wait_for_own_offers()
         return bool(await self.db.execute(*self._cancel(job, running=running)))
 
     def cancel_in(self, tx: Transaction | SqlConnection, job: int | str, *, running: bool = False) -> None:
         """Like `cancel`, when a transaction is applied."""
-        add_command(tx, *self._cancel(job, running=running))
+        *args, which = self._cancel(job, running=running)
+        if outbox := outbox_of(tx):
+            outbox.add(NewTicket(CommandCall(messages.parts_prefix(self.key), args), which, line_of(self.key)))
+        else:
+            add_command(tx, *args, which)
 
     def _cancel(self, job: int | str, *, running: bool) -> list[bytes]:
         if running and self.name.startswith(_SERVICE_PREFIXES):

@@ -27,6 +27,7 @@ from quorate.services.queues.job import Job
 from quorate.services.queues.queue import ATTEMPT_COUNT_MAX, Queue
 from quorate.services.queues.worker import Drop, Worker
 from quorate.services.running import RETRY_S, work_transaction
+from quorate.services.tickets.duties import with_rows
 from quorate.services.values import Span, check_integer, check_name, decode, encode, to_seconds
 
 log = logging.getLogger("quorate.queues")
@@ -254,7 +255,7 @@ class Schedule(Worker):
     async def _run_tick(self, job: Job[datetime]) -> None:
         if job.attempt <= self._attempt_count and not job._was_refused:
             with contextlib.suppress(Drop):
-                await (self._on_tick(job) if self._takes_job else self._on_tick())
+                await with_rows(self._on_tick(job) if self._takes_job else self._on_tick())
                 return
         job.rollback()
         log.error("%r skips its tick of %s, which failed or was dropped", self.queue.name, job.payload)

@@ -30,6 +30,11 @@ from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue, stored_job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
+from quorate.services.tickets.duties import with_rows
+from quorate.services.tickets.gate import gates_of
+from quorate.services.tickets.jobs import ShiftTickets
+from quorate.services.tickets.marks import read_label
+from quorate.services.tickets.sources import registry
 from quorate.services.values import PAYLOAD_BYTES_MAX, decode
 
 log = logging.getLogger("quorate.queues")
@@ -83,6 +88,7 @@ class Worker(Stoppable):
         self._shift: _Shift | None = None
         self._task = queue.db.spawn(self._work(lease_s), f"work on the queue {queue.name}")
         super().__init__(queue.db, f"a worker of the queue {queue.name!r}")
+        gates_of(queue.db)  # which begins to sweep
 
     @property
     def resting_with(self) -> list[asyncio.Task[None]] | None:
@@ -155,6 +161,7 @@ class _Shift:
         self._db = worker.queue.db
         self._name = name
         self._held = held
+        self._tickets = ShiftTickets(worker.queue, worker.result_type, self._encode_result)
         # The handlers that run, by job and step.
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         self._jobs: dict[tuple[int, int], Job[Any]] = {}
@@ -405,7 +412,7 @@ class _Shift:
         outcome = messages.Outcome(delivery.id, step, "done")
         try:
             with (
-                observe("queue.process", self._queue.name, link=delivery.traceparent.decode())
+                observe("queue.process", self._queue.name, link=read_label(delivery.traceparent).traceparent)
                 if self._is_recorded
                 else _UNOBSERVED,
                 self._db._contender() as contender,
@@ -419,6 +426,9 @@ class _Shift:
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
                     job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
                     job._shift, job._is_first, is_first = self, is_first, False
+                    if registry.sources and self._worker._is_overseen and not await self._tickets.admit(job, delivery):
+                        outcome.verdict = "conflict"
+                        break
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
                     except QuorateError as refusal:
@@ -451,7 +461,7 @@ class _Shift:
     async def _note_failure(self, delivery: messages.Delivery, outcome: messages.Outcome, error: BaseException) -> None:
         job = self._jobs.get((delivery.id, outcome.step))
         has_hung = job and job._calls and job._calls.hang
-        if (self._is_interrupted and not has_hung) or (job and job.is_cancelled):
+        if (self._is_interrupted and not has_hung) or (job and (job.is_cancelled or job._is_excused)):
             outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
             return
         if job and isinstance(error, Postponed):
@@ -461,6 +471,8 @@ class _Shift:
         is_dropped = isinstance(error, Drop) or (self._worker.on_refusal == "drop" and is_final(error))
         outcome.verdict = "dropped" if is_dropped else "failed"
         outcome.error = _error_text(error)
+        if job and job._ticket:
+            job._ticket.check_soon()
         if job and job._on_failure and not job._is_acknowledged:
             job.rollback()
             with contextlib.suppress(Exception, asyncio.CancelledError):  # the queue must still get the outcome
@@ -494,6 +506,8 @@ class _Shift:
             return True
         if job.is_cancelled:  # the handler has caught the cancellation
             return True
+        if job._ticket and not job._is_acknowledged and await job._ticket.close(result):
+            job._ticket.mark(job.tx)
         if self._queue.keep_results_ms and not job.tx.replies:
             self._keep_result(job.tx, job.id, self._encode_result(result))
         return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job, outcome, contender)
@@ -507,7 +521,7 @@ class _Shift:
             calls.hang_key, calls.held = messages.hang_key(self._queue.key, b"%d" % job.id), self._held
         if (timeout_s := self._worker.timeout_s) is None:
             async with calls:
-                return await self._worker.handler(job)
+                return await with_rows(self._worker.handler(job))
         now = self._db.executor.env.clock.now
         ends_at = now() / SECOND + timeout_s
         job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
@@ -521,7 +535,7 @@ class _Shift:
         too_late = f"the job took longer than its timeout of {timeout_s:g} s"
         try:
             async with asyncio.timeout(timeout_s) as limit, calls:
-                result = await calls.droppable(self._worker.handler(job))
+                result = await with_rows(calls.droppable(self._worker.handler(job)))
         except TimeoutError as cause:
             if limit.expired():
                 raise TimeoutError(too_late + calls.hang) from cause

@@ -23,6 +23,9 @@ from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transactio
 from quorate.services.stopping import Stoppable, worker_threads
 from quorate.services.streams.events import Event, GroupCounts, Record, read_page
 from quorate.services.telemetry import observe
+from quorate.services.tickets import duties
+from quorate.services.tickets.calls import EventOwner
+from quorate.services.tickets.gate import gates_of
 
 log = logging.getLogger("quorate.streams")
 
@@ -65,6 +68,7 @@ class Consumer(Stoppable):
         self._readers: list[_Reader] = []
         self._task = stream.db.spawn(self._take_part(), f"take part in {title}")
         super().__init__(stream.db, title)
+        gates_of(stream.db)  # which begins to sweep
 
     def _start_nothing_new(self) -> list[asyncio.Task[None]]:
         self._task.cancel()
@@ -219,8 +223,19 @@ class _Reader:
 
     async def _handle(self, event: Event[Any]) -> None:
         current_work.set(f"stream {self._consumer.stream.name}")
+        if gates_of(self._db):
+            owner = EventOwner(self._consumer.key, event.partition, event.position)
+            # With the time, because a cluster that was restored gives the position to another event.
+            identity = f"{owner.group_key} {event.partition} {event.position} {event.appended_at}"
+            duty = duties.Duty(
+                key=duties.receipt_key("event", identity.encode()),
+                owner=owner,
+                is_over=lambda: event.held.remaining <= 0,
+                has_used_tx=lambda: event._tx is not None,
+            )
+            duties.latest.set(duty)
         async with ExecutorCalls(work=event):
-            await self._consumer.handler(event)
+            await duties.with_rows(self._consumer.handler(event))
 
     async def _commit(self, tx: Transaction) -> None:
         """Send a transaction again while it certainly had no effect. The end of the lease cancels this."""

@@ -12,6 +12,8 @@ from quorate.services.scopes import stored_name
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import GroupCounts, StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
+from quorate.services.tickets.calls import CommandCall, NewTicket, line_of
+from quorate.services.tickets.sources import outbox_of
 from quorate.services.values import Span, check_integer, check_name, encode, to_seconds
 
 PARTITION_COUNT_MAX: Final = 256
@@ -108,7 +110,12 @@ class Stream:
         self, tx: Transaction | SqlConnection, payload: object, *, key: str | None = None, id: str | None = None
     ) -> None:
         """Append an event if and when a transaction is applied."""
-        add_command(tx, *self._command([payload], key, id, None))
+        command = self._command([payload], key, id, None)
+        if outbox := outbox_of(tx):
+            *args, data = (one if isinstance(one, bytes) else str(one).encode() for one in command)
+            outbox.add(NewTicket(CommandCall(self.prefix.encode(), args), data, line_of(self.prefix)))
+        else:
+            add_command(tx, *command)
 
     def _command(
         self, payloads: Iterable[object], key: str | None, id: str | None, expected: int | None

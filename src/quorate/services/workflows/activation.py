@@ -27,6 +27,7 @@ from quorate.services.executor_calls import run_after_commit
 from quorate.services.queues.job import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
+from quorate.services.tickets.evidence import LostCommit
 from quorate.services.workflows.event_jobs import put_jobs
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.live import LiveRun
@@ -39,7 +40,8 @@ from quorate.services.workflows.records import (
     timer_of,
     to_events,
 )
-from quorate.services.workflows.steps import cancellation, failure, run_attempt
+from quorate.services.workflows.step_receipts import StepReceipts
+from quorate.services.workflows.steps import cancellation, failure
 from quorate.services.workflows.suspects import maybe_admit
 
 # While steps run, `Wake` jobs wait for the turn, so the inbox is read this often. Progress is stored as often.
@@ -85,8 +87,9 @@ class Activation:
         self._interpreter = run.interpreter
         self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._is_halted
         self._is_interrupted = self._is_cancelled = False
-        # Why the store takes no more events.
-        self._overflow: TooLarge | None = None
+        # Why the store takes no more events, or must not.
+        self._overflow: TooLarge | LostCommit | None = None
+        self._receipts = StepReceipts(self._db, info, run.interpreter.history[0].attempt, job.held, self._halt)
         self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
         self._progress = records.key(info.address.id, "progress")
         self._history = records.key(info.address.id, "history")
@@ -103,6 +106,9 @@ class Activation:
     def _is_halted(self) -> bool:
         """Whether the run pauses. Then the interpreter may be ahead of the store, and only running steps continue."""
         return self._overflow is not None or self._interpreter.defect is not None
+
+    def _halt(self, loss: LostCommit) -> None:
+        self._overflow = loss
 
     def _is_abandoned(self, call: Call[Any]) -> bool:
         return call.is_done and not self._is_halted
@@ -481,9 +487,11 @@ class Activation:
             return False
         return True
 
-    async def _pause_for(self, overflow: TooLarge) -> None:
+    async def _pause_for(self, overflow: TooLarge | LostCommit) -> None:
         advice = "if the cluster has an old format, finalize its upgrade and resume the run"
         error = Error("TooLarge", f"the history of the run cannot grow: {overflow}; {advice}")
+        if isinstance(overflow, LostCommit):
+            error = Error.from_exception(overflow)
         await self._append(self._transaction(), [], msgspec.structs.replace(self._info, status="paused", error=error))
 
     def _touch(self, tx: Transaction) -> None:
@@ -528,7 +536,7 @@ class Activation:
         start = self._run.saved_count
         try:
             await self._save(tx, self._interpreter.history[start:])
-        except TooLarge as error:
+        except (TooLarge, LostCommit) as error:
             self._overflow = error
         self._launch_from(start)
 
@@ -555,6 +563,8 @@ class Activation:
             batch.append(event)
             data_bytes += size_bytes
         status, result, error = self._interpreter.outcome()
+        if status == "succeeded" or self._interpreter.continuation():
+            await self._receipts.check()
         # A run that was resumed replays into its former pause, and stays there until it reads that from its inbox.
         if status != "running" and (status != "paused" or events or self._interpreter.defect):
             info = msgspec.structs.replace(self._info, status=status, result=result or NULL, error=error)
@@ -579,7 +589,7 @@ class Activation:
             if self._interpreter.workflow._runs_sent_steps and self._info.parent:
                 run, path = self._info.parent
                 path = "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
-            return await run_attempt(run, path, call, running.tx, running.pulse, self._db)
+            return await self._receipts.run_attempt(run, path, call, running.tx, running.pulse)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))

@@ -15,6 +15,9 @@ from quorate.kernel.errors import Conflict, Overloaded, Refused, Stopped, UsageE
 from quorate.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
+from quorate.services.tickets.calls import NewTicket, RunCall, line_of
+from quorate.services.tickets.evidence import LostCommit
+from quorate.services.tickets.sources import outbox_of, wait_for_own_offers
 from quorate.services.values import Span, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments, eager, replies
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
@@ -36,6 +39,7 @@ from quorate.services.workflows.missing_workers import reason_of
 from quorate.services.workflows.records import Records, Start, to_events
 from quorate.services.workflows.replay_check import ACCEPTED, OTHER_ARGUMENTS
 from quorate.services.workflows.restart import Cut, restart
+from quorate.services.workflows.step_receipts import forget_rows
 
 T = TypeVar("T")
 
@@ -133,6 +137,7 @@ class Run(Generic[T]):
 
     async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and the keyword arguments of the run, as plain JSON values."""
+        await wait_for_own_offers()
         row = await self._records.read(b"LINDEX", self._records.key(self.id, "history"), 0)
         if row is None:
             raise Refused(f"{self} does not exist, or its retention has ended")
@@ -198,11 +203,18 @@ class Run(Generic[T]):
         key: str | None = None,
     ) -> None:
         """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
+        if outbox := outbox_of(tx):
+            outbox.add(self._ticket_for(signal_event(name, value, key)))
+            return
         send = await self._sender(name, value, key, None)
         if hasattr(tx, "_join"):
             tx._join(send)
         else:
             await send(tx)
+
+    def _ticket_for(self, message: Start | Event) -> NewTicket:
+        call = RunCall(self.workflow, self.id, is_start=isinstance(message, Start))
+        return NewTicket(call, msgspec.json.encode(message), line_of(self.workflow, self.id))
 
     async def _signal(self, name: str, value: object, key: str | None, start: Start | None) -> None:
         await self._db.run(await self._sender(name, value, key, start))
@@ -210,14 +222,7 @@ class Run(Generic[T]):
     async def _sender(
         self, name: str, value: object, key: str | None, start: Start | None
     ) -> Callable[[Transaction], Awaitable[None]]:
-        error = Error.from_exception(value) if isinstance(value, Exception) else None
-        event = Event(
-            "signalled",
-            name=check_name(name, "the name of a signal"),
-            data=to_data(None if error else value, "a signal", Any),
-            error=error,
-            key="" if key is None else check_name(key, "key"),
-        )
+        event = signal_event(name, value, key)
         await self._check_inbox()
 
         async def send(tx: Transaction) -> None:
@@ -315,7 +320,8 @@ class Run(Generic[T]):
 
         Args:
             skip: Do not repeat the undo step that failed, because a person has done its work. After the error
-                OtherArguments: use the recorded results, although their calls had other arguments.
+                OtherArguments: use the recorded results, although their calls had other arguments. After LostCommit:
+                continue without the rows that PostgreSQL has lost.
         """
 
         async def wake(tx: Transaction) -> None:
@@ -324,6 +330,9 @@ class Run(Generic[T]):
             accepts = skip and info.error is not None and info.error.type == OTHER_ARGUMENTS
             if accepts:
                 self._records.append(tx, self.id, ACCEPTED)
+            if skip and info.error is not None and info.error.type == LostCommit.__name__:
+                accepts = True
+                await forget_rows(self._db, info)
             self._records.post(tx, self.id, Event("resumed", data=to_data(skip and not accepts, "skip")))
 
         await self._db.run(wake)
@@ -363,12 +372,25 @@ class Run(Generic[T]):
         return await self._db.run(begin_again)
 
     async def _read(self, tx: Transaction | None, *expected: Status) -> RunInfo:
+        await wait_for_own_offers()
         info = await self._records.info(self.id, tx)
         if info is None:
             raise Refused(f"{self} does not exist, or its retention has ended")
         if expected and info.status not in expected:
             raise Refused(f"{self} must be {' or '.join(expected)} for this, but its status is {info.status!r}")
         return info
+
+
+def signal_event(name: str, value: object, key: str | None) -> Event:
+    """Return the input for a signal."""
+    error = Error.from_exception(value) if isinstance(value, Exception) else None
+    return Event(
+        "signalled",
+        name=check_name(name, "the name of a signal"),
+        data=to_data(None if error else value, "a signal", Any),
+        error=error,
+        key="" if key is None else check_name(key, "key"),
+    )
 
 
 def check_workflow(workflow: object) -> AnyWorkflow:
@@ -425,6 +447,8 @@ async def start_run(
             run._eager = await eager.create(run._records, message)
         except Conflict:
             await db.run(start)
+    elif outbox := outbox_of(tx):
+        outbox.add(run._ticket_for(message))
     elif hasattr(tx, "_join"):
         tx._join(start)
     else:

@@ -13,6 +13,7 @@ from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.handler_calls import with_atomic_rows
 from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
+from quorate.services.tickets.duties import with_rows
 from quorate.services.values import decode
 from quorate.services.workflows.arguments import copied
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
@@ -131,7 +132,8 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
             # A thread runs on after its time limit. Its writes are not applied, so SQL writers must not wait for it.
             async with pulse.limit(step, None if own is tx else tx.leave), calls:
                 try:
-                    result = await calls.droppable(run_function(with_atomic_rows(step.function), *args, **options))
+                    running = calls.droppable(run_function(with_atomic_rows(step.function), *args, **options))
+                    result = await with_rows(running)
                 except Exception:
                     watched.require_awaited()  # it is the likely cause
                     raise

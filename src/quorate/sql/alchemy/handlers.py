@@ -1,5 +1,6 @@
 """Commits the sessions of the application's own engine together with a job, a step or an event."""
 
+import asyncio
 import contextlib
 import contextvars
 import functools
@@ -14,8 +15,9 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts, handler_calls
+from quorate.services import attempts, handler_calls, tickets
 from quorate.sql.alchemy.engines import QuorateDialect
+from quorate.sql.alchemy.ticket_handlers import join_engine, running_rows
 from quorate.sql.databases.joined_sources import joining
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -41,9 +43,26 @@ def _engines_of(source: Any) -> list[Engine]:
     options = getattr(getattr(source, "session_factory", source), "kw", {"bind": source})
     binds = filter(None, [options.get("bind"), *(options.get("binds") or {}).values()])
     engines = [getattr(bind, "sync_engine", bind) for bind in binds]
-    if not engines or not all(isinstance(one, Engine) and isinstance(one.dialect, QuorateDialect) for one in engines):
-        raise UsageError(f"expected an engine for quorate://, or a sessionmaker that is bound to one, got {source!r}")
+    if not engines or not all(isinstance(one, Engine) and (_is_ours(one) or _source_of(one)) for one in engines):
+        raise UsageError(
+            f"expected an engine for quorate://, or a sessionmaker that is bound to one, got {source!r}; "
+            "an engine for PostgreSQL needs use_tickets()"
+        )
     return engines
+
+
+def _is_ours(engine: Engine) -> bool:
+    return isinstance(engine.dialect, QuorateDialect)
+
+
+def _source_of(engine: Engine) -> tickets.TicketSource | None:
+    return None if _is_ours(engine) else tickets.source_named(engine.dialect)
+
+
+def _join_postgresql(source: object) -> None:
+    for engine in _engines_of(source):
+        if found := _source_of(engine):
+            join_engine(found, engine)
 
 
 def _connect(pool: Any) -> Any:
@@ -79,7 +98,7 @@ def _require_joined(connection: Connection) -> None:
 def _joining(source: object, ending: contextlib.ExitStack) -> Iterator[None]:
     """Join the engines during a block. `ending` gets what may need I/O: to check and close the open sessions."""
     own: dict[object, _Opened] = {}
-    for engine in _engines_of(source):  # only now, because a sessionmaker may be configured after the import
+    for engine in filter(_is_ours, _engines_of(source)):  # only now: a sessionmaker may be configured after the import
         if not event.contains(engine, "commit", _require_joined):
             event.listen(engine, "commit", _require_joined)
             event.listen(getattr(engine, "_proxied", engine), "engine_disposed", _prepare_pool)
@@ -123,10 +142,15 @@ def exactly_once(source: object) -> Callable[[F], F]:
             logging.getLogger("quorate.workers").error(handler_calls.WRONG_ORDER, function.__name__)
 
         def call(*args: object, **options: object) -> object:
+            _join_postgresql(source)
             with contextlib.ExitStack() as ending, _joining(source, ending):
                 return function(*args, **options)
 
         async def call_async(*args: object, **options: object) -> object:
+            if any(_source_of(one) and not one.dialect.is_async for one in _engines_of(source)):
+                await asyncio.to_thread(_join_postgresql, source)  # it may wait for the pool
+            else:
+                await greenlet_spawn(_join_postgresql, source)
             ending = contextlib.ExitStack()
             try:
                 with _joining(source, ending):
@@ -141,7 +165,9 @@ def exactly_once(source: object) -> Callable[[F], F]:
 
 def on_commit(function: Callable[[], object]) -> None:
     """Call a function after the running handler or step has committed; outside of a worker, now."""
-    if attempt := attempts.uncommitted():
+    if rows := running_rows():
+        rows.hooks.append(function)
+    elif attempt := attempts.uncommitted():
         attempt.tx._after_commit += (function,)
     elif inspect.iscoroutinefunction(function):
         raise UsageError(f"only a worker can call an `async def` after a commit, got {function!r}")

@@ -8,7 +8,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_s
 from sqlalchemy.orm import Session, scoped_session
 
 from quorate.kernel.errors import UsageError
+from quorate.services import tickets
 from quorate.sql.alchemy.engines import QuorateDialect
+from quorate.sql.alchemy.ticket_outbox import outbox_on
 
 
 @overload
@@ -26,8 +28,14 @@ def connection_of(session: Any) -> Any:
     if isinstance(session, AsyncSession | AsyncConnection):
         return session.run_sync(connection_of)
     connection = session.connection() if isinstance(session, Session) else session
+    source = tickets.source_named(connection.dialect) if isinstance(connection, Connection) else None
+    if source is not None and source.is_postgresql:
+        return outbox_on(source, connection)
     if not isinstance(connection, Connection) or not isinstance(connection.dialect, QuorateDialect):
-        raise UsageError(f"expected a session or connection of an engine for quorate://, got {session!r}")
+        raise UsageError(
+            f"expected a session or connection of an engine for quorate://, got {session!r}; "
+            "an engine for PostgreSQL needs use_tickets()"
+        )
     if not connection.in_transaction():  # without one, `commit` of SQLAlchemy would do nothing
         connection.begin()
     return connection.connection.driver_connection

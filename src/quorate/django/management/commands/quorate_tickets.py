@@ -1,0 +1,30 @@
+"""`manage.py quorate_tickets`: shows the tickets of a database, or adopts it."""
+
+from argparse import ArgumentParser
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+
+from quorate.kernel.errors import QuorateError
+from quorate.services import tickets
+
+
+class Command(BaseCommand):
+    """Ends with an error if the database is refused."""
+
+    help = "Show the tickets of a database, and the cluster that they belong to."
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        """Declare the options."""
+        parser.add_argument("--database", default="default", help="The alias in DATABASES.")
+        parser.add_argument("--adopt", action="store_true", help="Bind it to this cluster and name. Open tickets run.")
+
+    def handle(self, *, database: str, adopt: bool, **_options: Any) -> None:
+        """Print the summary."""
+        source = tickets.source_named(database)
+        if source is None:
+            raise CommandError(f"DATABASES[{database!r}] has no tickets; they need PostgreSQL, and Quorate in TASKS")
+        try:
+            tickets.summarize(source, self.stdout.write, adopts=adopt)
+        except QuorateError as cause:
+            raise CommandError(str(cause)) from cause

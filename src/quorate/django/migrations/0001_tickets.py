@@ -1,0 +1,79 @@
+"""Creates the tables of tickets."""
+
+# ruff: noqa: D101, RUF012
+
+from typing import Any
+
+from django.db import migrations, models
+
+from quorate.services import tickets
+
+
+def _name_database(_apps: object, editor: Any) -> None:
+    """Give it its id now, so that every backup has it."""
+    if editor.connection.display_name == "PostgreSQL":
+        editor.execute(tickets.statements.CREATE_BINDING)
+
+
+class Migration(migrations.Migration):
+    initial = True
+
+    operations = [
+        migrations.CreateModel(
+            name="ClusterBinding",
+            fields=[
+                ("id", models.IntegerField(primary_key=True, serialize=False)),
+                ("source", models.TextField()),
+                ("cluster", models.TextField()),
+                ("name", models.TextField()),
+                ("database", models.TextField()),
+            ],
+            options={
+                "db_table": "quorate_binding",
+                "default_permissions": (),
+            },
+        ),
+        migrations.CreateModel(
+            name="Receipt",
+            fields=[
+                ("key", models.CharField(max_length=64, primary_key=True, serialize=False)),
+                ("owner", models.TextField()),
+                ("result", models.BinaryField()),
+                ("due_at", models.DateTimeField()),
+            ],
+            options={
+                "db_table": "quorate_receipts",
+                "default_permissions": (),
+                "indexes": [models.Index(fields=["due_at"], name="quorate_receipts_due")],
+            },
+        ),
+        migrations.CreateModel(
+            name="Ticket",
+            fields=[
+                ("number", models.BigAutoField(primary_key=True, serialize=False)),
+                ("id", models.CharField(max_length=22)),
+                ("line", models.CharField(max_length=32)),
+                ("call", models.BinaryField()),
+                ("payload", models.BinaryField()),
+                ("state", models.CharField(max_length=16)),
+                ("error", models.TextField()),
+                ("made_at", models.DateTimeField()),
+                ("due_at", models.DateTimeField()),
+            ],
+            options={
+                "db_table": "quorate_tickets",
+                "default_permissions": (),
+                "indexes": [
+                    models.Index(fields=["state", "due_at"], name="quorate_tickets_due"),
+                    models.Index(condition=models.Q(("state", "new")), fields=["number"], name="quorate_tickets_new"),
+                    models.Index(
+                        condition=models.Q(("line__gt", ""), ("state", "new")),
+                        fields=["line", "number"],
+                        name="quorate_tickets_line",
+                    ),
+                ],
+                "constraints": [models.UniqueConstraint(fields=("id",), name="quorate_tickets_id")],
+            },
+        ),
+        migrations.RunPython(_name_database, migrations.RunPython.noop, hints={"model_name": "clusterbinding"}),
+    ]

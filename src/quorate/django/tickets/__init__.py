@@ -1,0 +1,1 @@
+"""Tickets and receipts for a project whose rows are in PostgreSQL; see `services/tickets`."""

@@ -1,0 +1,143 @@
+"""The block `exactly_once` or `atomic` of a handler, on PostgreSQL.
+
+As on our own tables, the transaction lasts until the handler returns. So a decorator above the block may release its
+lock before the commit. Advisory locks make the next block below that decorator wait for this commit.
+"""
+
+import contextlib
+import contextvars
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from django.db import InterfaceError, transaction
+
+from quorate.django.tickets.outbox import run_on
+from quorate.kernel.errors import UsageError
+from quorate.services import attempts, handler_calls, tickets
+
+log = logging.getLogger("quorate.workers")
+
+_LOCK: Final = "SELECT pg_advisory_xact_lock{}(hashtextextended('quorate ' || CAST(%s AS text), 0))"
+_IN_ERROR: Final = 3  # a transaction status of libpq
+
+
+class DjangoRows:
+    """See `HandlerRows`. Only the thread of the handler uses it."""
+
+    def __init__(self, source: tickets.TicketSource, wrapper: Any, *, is_required: bool) -> None:
+        self.source = source
+        self.is_required = is_required
+        self._wrapper = wrapper
+        self._driver: Any = None
+        self._block: Any = None
+        self._hooks: list[Any] = []
+
+    def run(self, statement: str, *parameters: object) -> tickets.Rows:
+        """Run a statement."""
+        return run_on(self._wrapper, statement, *parameters)
+
+    def begin(self) -> None:
+        """Open the transaction."""
+        block = transaction.atomic(self._wrapper.alias)
+        block.__enter__()
+        self._block = block
+        self._driver = self._wrapper.connection
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether the transaction can only be rolled back."""
+        wrapper = self._wrapper
+        return bool(wrapper.needs_rollback or self._driver.info.transaction_status == _IN_ERROR)
+
+    def keep_open(self) -> None:
+        """Ignore `close_old_connections` in the decorators above the block, which think that it has committed."""
+        self._wrapper.close = lambda: None
+
+    def prepare(self) -> None:
+        """Refuse a transaction in which a statement has failed after the block."""
+        self._wrapper.validate_no_broken_transaction()
+
+    def commit(self) -> None:
+        """Commit, and keep the functions of `on_commit` for `close`."""
+        hooks = self._wrapper.run_on_commit
+        self._wrapper.run_on_commit = []
+        self._leave(None)
+        self._hooks = hooks
+
+    def rollback(self) -> None:
+        """Undo the transaction. Django connects again without a word, so ask the former connection."""
+        is_closed_by_handler = self._wrapper.closed_in_transaction
+        self._leave(Exception)
+        if self._driver is not None and self._driver.closed and not is_closed_by_handler:
+            raise InterfaceError("the connection was lost")
+
+    def _leave(self, error: type[Exception] | None) -> None:
+        block = self._block
+        self._block = None
+        if block is not None:
+            vars(self._wrapper).pop("close", None)
+            block.__exit__(error, None, None)
+
+    def close(self) -> None:
+        """Call the functions of `on_commit`. The work is done, so an error is only logged."""
+        if self._hooks:
+            contextvars.copy_context().run(self._run_hooks)
+
+    def _run_hooks(self) -> None:
+        attempts.latest.set(None)
+        handler_calls.running.set(None)
+        self._wrapper.run_on_commit = self._hooks
+        try:
+            self._wrapper.run_and_clear_commit_hooks()
+        except Exception:
+            log.exception("a function of on_commit has failed after the commit")
+
+    async def call(self, function: Callable[[], Any]) -> Any:
+        """Do nothing: the loop has given up a thread that still runs, and that ends the transaction itself."""
+        del function
+
+
+def is_in_transaction(wrapper: Any) -> bool:
+    """Return whether a connection is in a block, or has turned autocommit off."""
+    return bool(wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit))
+
+
+def block_on_postgresql(source: tickets.TicketSource, block: Any, above: list[str], *, is_required: bool) -> Any:
+    """Return the context of a handler's block. `above` has the modules of the decorators above it."""
+    wrapper = transaction.get_connection(block.using)
+    duty = tickets.current_duty()
+    assert duty is not None, "a worker runs it"
+    if duty.rows is not None and duty.rows.source is source:
+        duty.rows.is_required |= is_required
+        return transaction.atomic(block.using)  # a savepoint, also for a durable block
+    if duty.rows is not None:
+        reason = f"the handler already commits with {duty.rows.source.title}"
+    elif is_in_transaction(wrapper):
+        reason = "another transaction is open; put exactly_once around it"
+    else:
+        return _first_block(duty, DjangoRows(source, wrapper, is_required=is_required), above)
+    if is_required:
+        raise UsageError(f"exactly_once cannot commit the database {wrapper.alias!r} with this handler: {reason}")
+    tickets.warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {reason}")
+    return block
+
+
+@contextlib.contextmanager
+def _first_block(duty: tickets.Duty, rows: DjangoRows, above: list[str]) -> Iterator[None]:
+    for module in above:
+        rows.run(_LOCK.format(""), module)
+    try:
+        duty.begin(rows)
+        yield
+        if rows.is_broken:  # as after `set_rollback(True)`
+            duty.abort()
+            return
+        if above:
+            rows._wrapper.check_constraints()  # where Django would, so that the decorators see the error
+        for module in above:
+            rows.run(_LOCK.format("_shared"), module)
+        rows.keep_open()
+    except BaseException:
+        duty.abort()
+        raise

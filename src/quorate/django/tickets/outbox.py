@@ -1,0 +1,67 @@
+"""Writes tickets with the transactions of a connection of Django."""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.services import tickets
+
+
+def run_on(wrapper: Any, statement: str, *parameters: object) -> tickets.Rows:
+    """Run a statement of ours. It is not among the queries that Django logs and tests count."""
+    wrapper.validate_no_broken_transaction()
+    wrapper.validate_thread_sharing()
+    wrapper.close_if_health_check_failed()
+    wrapper.ensure_connection()
+    with wrapper.wrap_database_errors:
+        cursor = wrapper.create_cursor()
+        try:
+            cursor.execute(statement, parameters or None)
+            return list(cursor.fetchall()) if cursor.description else []
+        finally:
+            cursor.close()
+
+
+class DjangoOutbox(tickets.Outbox):
+    """Django has no signal before a commit, so this wraps some methods of one DatabaseWrapper."""
+
+    def __init__(self, source: tickets.TicketSource, wrapper: Any) -> None:
+        super().__init__(source)
+        self._wrapper = wrapper
+        self._plain_commit = wrapper._commit
+        wrapper._commit = self._commit
+        wrapper._rollback = _preceded(wrapper._rollback, self.forget)
+        wrapper._close = _preceded(wrapper._close, self.forget)
+        wrapper._savepoint_rollback = _preceded(wrapper._savepoint_rollback, self.drop_waiting)
+        wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
+
+    def add(self, ticket: tickets.NewTicket) -> None:
+        """Add a ticket to the transaction. In autocommit it is a transaction by itself."""
+        self._wrapper.validate_no_broken_transaction()
+        self._wrapper.close_if_health_check_failed()
+        is_alone = self._wrapper.get_autocommit()
+        super().add(ticket)
+        if is_alone:
+            self.flush()
+            self.on_commit()
+
+    def flush(self) -> None:
+        """Insert the tickets that wait."""
+        if self.waiting:
+            self.insert(lambda *args: run_on(self._wrapper, *args))
+
+    def _execute(self, execute: Callable[..., Any], *args: object) -> Any:
+        self.flush()
+        return execute(*args)
+
+    def _commit(self) -> None:
+        self.flush()
+        self._plain_commit()
+        self.on_commit()
+
+
+def _preceded(method: Callable[..., Any], first: Callable[[], None]) -> Callable[..., Any]:
+    def call(*args: object) -> Any:
+        first()
+        return method(*args)
+
+    return call

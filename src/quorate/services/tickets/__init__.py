@@ -1,0 +1,48 @@
+"""Jobs, runs and events that commit with the rows of a real PostgreSQL; see docs/decisions/0052-tickets.md.
+
+calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
+sources, binding            a database with tickets, as an adapter presents it, and the cluster that it belongs to
+offers, relay, receipts     from the table to the cluster, and the removal of old rows
+gate, jobs, evidence        what a worker checks before a job or a step
+duties                      the transaction of a handler
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.services.tickets import statements
+    from quorate.services.tickets.calls import NewTicket, PutCall
+    from quorate.services.tickets.duties import Duty, current_duty, warn_once
+    from quorate.services.tickets.sources import (
+        Outbox,
+        Rows,
+        SourceError,
+        SourceLink,
+        TicketSource,
+        outbox_of,
+        registry,
+        source_named,
+    )
+    from quorate.services.tickets.summary import summarize
+    from quorate.services.tickets.threads import ThreadLink
+
+__all__ = [
+    "Duty",
+    "NewTicket",
+    "Outbox",
+    "PutCall",
+    "Rows",
+    "SourceError",
+    "SourceLink",
+    "ThreadLink",
+    "TicketSource",
+    "current_duty",
+    "outbox_of",
+    "registry",
+    "source_named",
+    "statements",
+    "summarize",
+    "warn_once",
+]

@@ -1,0 +1,112 @@
+"""The stored form of `put_in` and its relatives: one byte with the format, and MessagePack.
+
+The payload has a column of its own, so that a sweep need not read it.
+"""
+
+import hashlib
+from typing import Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from quorate.kernel.errors import BadPayload
+
+FORMAT: Final = 1
+ID_LENGTH: Final = 22
+
+
+class PutCall(msgspec.Struct, tag="put", omit_defaults=True):
+    """Put a job. The key and the turn are digests."""
+
+    queue: str
+    capacity: int
+    delay_ms: int = 0
+    key: bytes = b""
+    turn: bytes = b""
+    priority: int = 0
+    traceparent: bytes = b""
+    group: bytes = b""
+    is_again: bool = False
+    # Of a Django task: its backend in TASKS, which gives the queue its full name. That needs the cluster.
+    backend: str = ""
+    # The part of the queue that says that the job has finished. It is removed if PostgreSQL loses that commit.
+    outcome_part: bytes = b""
+
+
+class CommandCall(msgspec.Struct, tag="command"):
+    """Append an event or cancel a job. The payload is the last argument."""
+
+    # Of the keys of the stream or the queue.
+    prefix: bytes
+    args: list[bytes]
+
+
+class RunCall(msgspec.Struct, tag="run"):
+    """Start or signal a run. The payload is the JSON of its `Start`, or of the `Event`."""
+
+    workflow: str
+    run_id: str
+    is_start: bool
+
+
+StoredCall: TypeAlias = PutCall | CommandCall | RunCall
+_DECODER: Final[msgspec.msgpack.Decoder[StoredCall]] = msgspec.msgpack.Decoder(StoredCall)
+
+
+class NewTicket(NamedTuple):
+    """A ticket to insert."""
+
+    call: StoredCall
+    payload: bytes
+    # Tickets with the same line reach the cluster in their order. Empty if the order does not matter.
+    line: str = ""
+    # Empty for a random one.
+    id: str = ""
+
+
+def line_of(*names: str | bytes) -> str:
+    """Return the line for a turn, a key or a run."""
+    return hashlib.blake2b(msgspec.msgpack.encode(names), digest_size=16).hexdigest()
+
+
+def encode_call(call: StoredCall) -> bytes:
+    """Return the stored form of a call."""
+    return bytes([FORMAT]) + msgspec.msgpack.encode(call)
+
+
+def decode_call(data: bytes) -> StoredCall:
+    """Return a stored call. Raise BadPayload if this release cannot read it."""
+    if data[:1] != bytes([FORMAT]):
+        raise BadPayload(f"this release reads tickets of format {FORMAT}, got {int.from_bytes(data[:1])}; upgrade it")
+    try:
+        return _DECODER.decode(data[1:])
+    except msgspec.DecodeError as cause:
+        raise BadPayload(f"the call of the ticket is damaged: {cause}") from cause
+
+
+class JobOwner(msgspec.Struct, tag="job 1", array_like=True):
+    """A job or tick without a ticket."""
+
+    queue: str
+    id: int
+
+
+class EventOwner(msgspec.Struct, tag="event 1", array_like=True):
+    """An event, for one group of consumers."""
+
+    group_key: str
+    partition: int
+    position: int
+
+
+class RunOwner(msgspec.Struct, tag="run 1", array_like=True):
+    """A run, until it ends or continues as new."""
+
+    workflow: str
+    id: str
+    token: str
+    # The attempt in the first event of its history; 0 if the worker of the step does not know it.
+    generation: int
+
+
+ReceiptOwner: TypeAlias = JobOwner | EventOwner | RunOwner
+"""The work that could still need a receipt. It is stored as JSON, with its format in the tag."""

@@ -1,0 +1,96 @@
+"""Notices that PostgreSQL has lost a commit on which a run depends.
+
+The hash of a run's progress names some rows: the tickets of its start and its signals, and the receipts of its steps.
+They are checked before each step and before the end of the run. PostgreSQL loses commits only from the end of its log,
+so a receipt replaces all rows that its transaction has seen, and the list stays short.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from quorate.client import Database, Transaction
+from quorate.kernel.errors import QuorateError
+from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.tickets import statements
+from quorate.services.tickets.duties import Duty
+from quorate.services.tickets.gate import TicketGates
+from quorate.services.tickets.sources import SourceError, TicketSource
+
+T = TypeVar("T")
+
+# Then the id of the database and the key of the row. The value describes it for a person.
+_FIELD_PREFIX: Final = b"commit "
+
+
+class LostCommit(QuorateError):
+    """Pauses a run."""
+
+
+def field_of(source_id: str, key: str) -> bytes:
+    """Return the field for a row."""
+    return _FIELD_PREFIX + f"{source_id} {key}".encode()
+
+
+async def read_fields(db: Database, progress: bytes) -> list[bytes]:
+    """Return the fields for all rows of a run."""
+    fields = await db.executor.read([b"HKEYS", progress], "linearizable")
+    return sorted(one for one in fields if one.startswith(_FIELD_PREFIX))
+
+
+class RunEvidence:
+    """The rows of one run. Its methods wait through outages of the cluster and of PostgreSQL."""
+
+    def __init__(self, db: Database, gates: TicketGates, progress: bytes) -> None:
+        self._db = db
+        self.gates = gates
+        self._progress = progress
+
+    async def patiently(self, request: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a request until it is answered."""
+        while True:
+            try:
+                return await request()
+            except (SourceError, *OUTAGES) as error:
+                self.gates.note_problem(error)
+            await asyncio.sleep(RETRY_S)
+
+    async def check(self) -> dict[TicketSource, list[str]]:
+        """Return the keys of the rows by their database. Raise LostCommit if one is missing."""
+        return await self.patiently(self._check)
+
+    async def _check(self) -> dict[TicketSource, list[str]]:
+        keys_by_id = defaultdict(list)
+        for field in await read_fields(self._db, self._progress):
+            source_id, _, key = field.removeprefix(_FIELD_PREFIX).decode().partition(" ")
+            keys_by_id[source_id].append(key)
+        checked = {}
+        for source_id, keys in keys_by_id.items():
+            gate = await self.gates.find(source_id)
+            if gate is None:
+                continue
+            [[count]] = await gate.link.fetch(statements.COUNT_EVIDENCE, keys, keys)
+            if count < len(keys):
+                found = {row[0] for row in await gate.link.fetch(statements.LOOK_UP, keys, keys)}
+                await self._raise_loss(gate.source, [field_of(source_id, one) for one in keys if one not in found])
+            checked[gate.source] = keys
+        return checked
+
+    async def _raise_loss(self, source: TicketSource, fields: list[bytes]) -> None:
+        titles = await self._db.executor.read([b"HMGET", self._progress, *fields[:10]], "linearizable")
+        raise LostCommit(
+            f"{source.title} has lost the commit of {b', '.join(filter(None, titles)).decode()}, and perhaps earlier "
+            "ones; restart the run from the first lost step, cancel it without undo, or resume it with skip"
+        )
+
+    async def add(self, tx: Transaction, duty: Duty, title: str) -> None:
+        """Name the receipt of a step, in place of the rows that it has seen."""
+        assert duty.receipt_source is not None, "the step has committed"
+        gate = self.gates.gate_of(duty.receipt_source)
+        binding = gate.known or await self.patiently(lambda: gate.binding(0))
+        if binding is None:
+            return
+        if seen := duty.evidence.get(gate.source):
+            tx.execute("HDEL", self._progress, *(field_of(binding.source_id, key) for key in seen))
+        tx.execute("HSET", self._progress, field_of(binding.source_id, duty.key), title)

@@ -1,0 +1,233 @@
+"""Compares tickets with their marks, and gives the cluster those that it lacks.
+
+A call and its mark are one transaction, which has read the mark. So any process may do this at any time, and may pause
+anywhere.
+"""
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import msgspec
+
+from quorate.client import Database, Transaction
+from quorate.common import queue_messages as messages
+from quorate.kernel.errors import Refused
+from quorate.services.queues.lookup import stored_job
+from quorate.services.queues.puts import put_command
+from quorate.services.queues.queue import Queue
+from quorate.services.tickets import evidence, marks, statements
+from quorate.services.tickets.calls import CommandCall, PutCall, RunCall, StoredCall
+from quorate.services.tickets.sources import SourceError, SourceLink
+from quorate.services.tickets.statements import TicketState
+from quorate.services.values import PAYLOAD_BYTES_MAX
+from quorate.services.workflows.history import Event
+from quorate.services.workflows.records import Records, Start
+from quorate.services.workflows.runs import INBOX_COUNT_MAX
+
+
+@dataclass(slots=True)
+class OpenTicket:
+    """A row of the table, as it was read."""
+
+    number: int
+    id: str
+    state: str
+    line: str
+    call: StoredCall
+    age_s: float
+    # None if it has not been read.
+    payload: bytes | None
+    has_receipt: bool
+
+
+class TicketFate(NamedTuple):
+    """The next state of a ticket; None if it is done, and can be removed."""
+
+    state: TicketState | None
+    error: str = ""
+
+
+DONE: Final = TicketFate(None)
+OFFERED: Final = TicketFate(TicketState.OFFERED)
+ENDED: Final = TicketFate(TicketState.ENDED)
+# It must be offered, but its payload has not been read. Only the offer of one ticket does that, to limit its size.
+UNREAD: Final = TicketFate(TicketState.NEW)
+
+
+def _release(tx: Transaction, key: bytes) -> None:
+    tx.put(key, marks.RELEASED, ttl=marks.RELEASED_KEEP_S)
+
+
+def _key_of(ticket: OpenTicket) -> bytes:
+    """Return the key of a ticket's job. Each has one, so that a sweep can find it."""
+    assert isinstance(ticket.call, PutCall), "only jobs have keys"
+    return ticket.call.key or ticket.id.encode()
+
+
+class Offer:
+    """One transaction for some tickets of one queue or stream, or for one ticket of a run."""
+
+    def __init__(self, db: Database, link: SourceLink, source_id: str, tickets: Sequence[OpenTicket]) -> None:
+        self._db = db
+        self._link = link
+        self._source_id = source_id
+        self._tickets = tickets
+
+    async def make(self) -> dict[str, TicketFate]:
+        """Return the fates of the tickets by their ids. Raise the error with which the cluster refuses any of them."""
+        return await self._db.run(self._fill)
+
+    async def _fill(self, tx: Transaction) -> dict[str, TicketFate]:
+        first = self._tickets[0]
+        if isinstance(first.call, PutCall):
+            return await self._fill_with_jobs(tx, Queue(self._db, first.call.queue))
+        if isinstance(first.call, CommandCall):
+            return await self._fill_with_commands(tx, first.call.prefix)
+        return {first.id: await self._fill_with_run(tx, first, first.call)}
+
+    def _may_offer(self, tickets: Sequence[OpenTicket]) -> bool:
+        return len(self._tickets) == 1 or all(one.payload is not None for one in tickets)
+
+    async def _payload_of(self, ticket: OpenTicket) -> bytes:
+        if ticket.payload is not None:
+            return ticket.payload
+        rows = await self._link.fetch(statements.READ_PAYLOAD, ticket.id)
+        if not rows:
+            raise SourceError(f"the ticket {ticket.id} was removed during its offer")
+        return bytes(rows[0][0])
+
+    async def _fill_with_commands(self, tx: Transaction, prefix: bytes) -> dict[str, TicketFate]:
+        if not self._may_offer(self._tickets):
+            return {one.id: UNREAD for one in self._tickets}
+        keys = [marks.mark_key(prefix, one.id) for one in self._tickets]
+        for ticket, key, mark in zip(self._tickets, keys, await tx.get_many(keys), strict=True):
+            assert isinstance(ticket.call, CommandCall), "the tickets are of one kind"
+            if mark is None:
+                tx.execute(*ticket.call.args, await self._payload_of(ticket))
+                _release(tx, key)
+        return {one.id: ENDED for one in self._tickets}
+
+    async def _fill_with_run(self, tx: Transaction, ticket: OpenTicket, call: RunCall) -> TicketFate:
+        records = Records(self._db, call.workflow)
+        key = marks.mark_key(messages.parts_prefix(records.queue.key), ticket.id)
+        progress = records.key(call.run_id, "progress")
+        field = evidence.field_of(self._source_id, ticket.id)
+        if ticket.state == TicketState.OFFERED or await tx.get(key) is not None:
+            return OFFERED if await records.read(b"HEXISTS", progress, field) else ENDED
+        info = await records.info(call.run_id, tx)
+        title = f"run {call.run_id!r} of {call.workflow!r}"
+        _release(tx, key)
+        if call.is_start:
+            if info is not None:
+                return ENDED
+            await records.receive(tx, msgspec.json.decode(await self._payload_of(ticket), type=Start))
+        elif info is None or info.has_ended:
+            return TicketFate(TicketState.FAILED, f"{title} has ended or does not exist, so it has not got the signal")
+        elif await records.read(b"LLEN", records.key(call.run_id, "inbox")) >= INBOX_COUNT_MAX:
+            raise Refused(f"{INBOX_COUNT_MAX:,} signals wait for {title}; start a worker or resume the run")
+        else:
+            records.post(tx, call.run_id, msgspec.json.decode(await self._payload_of(ticket), type=Event))
+        tx.execute("HSET", progress, field, "its start" if call.is_start else "a signal")
+        return OFFERED
+
+    async def _fill_with_jobs(self, tx: Transaction, queue: Queue) -> dict[str, TicketFate]:
+        prefix = messages.parts_prefix(queue.key)
+        found = await tx.get_many([marks.mark_key(prefix, one.id) for one in self._tickets])
+        fates: dict[str, TicketFate] = {}
+        offered, committed, missing = [], [], []
+        for ticket, mark in zip(self._tickets, found, strict=True):
+            if mark == marks.OFFERED:
+                offered.append(ticket)
+            elif mark == marks.RELEASED:
+                fates[ticket.id] = ENDED
+            elif ticket.has_receipt:
+                fates[ticket.id] = DONE
+            elif mark == marks.COMMITTED:
+                committed.append(ticket)
+            else:
+                missing.append(ticket)
+        fates |= await self._check_jobs(tx, queue, offered)
+        fates |= {one.id: DONE for one in committed}
+        lost = await self._without_receipts(committed)
+        needed = sorted(missing + lost, key=lambda one: one.number)
+        if not self._may_offer(needed):
+            return fates | {one.id: UNREAD for one in needed}
+        await self._forget_jobs(tx, queue, lost)
+        return fates | await self._put_jobs(tx, queue, needed)
+
+    async def _without_receipts(self, tickets: list[OpenTicket]) -> list[OpenTicket]:
+        """Read tickets again, after their marks: usually their jobs have finished between the two reads."""
+        if not tickets:
+            return []
+        rows = await self._link.fetch(statements.READ, [one.id for one in tickets])
+        lost_ids = {ticket_id for _, ticket_id, *_, has_receipt in rows if not has_receipt}
+        return [one for one in tickets if one.id in lost_ids]
+
+    async def _jobs_of(self, queue: Queue, tickets: list[OpenTicket]) -> dict[str, int]:
+        """Return the ids of the unfinished jobs and dead letters that have the keys of some tickets."""
+        if not tickets:
+            return {}
+        prefix = messages.parts_prefix(queue.key)
+        found = await self._db.get_many([prefix + b"key:" + _key_of(one) for one in tickets])
+        job_ids = [int.from_bytes(one or b"") for one in found]
+        keys = [messages.job_key(queue.key, one) for one in job_ids]
+        versions = await self._db.executor.read([b"QUORATE.VERSIONS", *keys], "linearizable")
+        return {one.id: job_id for one, job_id, version in zip(tickets, job_ids, versions, strict=True) if version > 0}
+
+    async def _check_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, TicketFate]:
+        """Release the tickets whose jobs have failed or are gone."""
+        job_ids = await self._jobs_of(queue, tickets)
+        has_dead_letters = bool(job_ids) and (await queue.counts()).failed > 0
+        fates = {}
+        for ticket in tickets:
+            fate = OFFERED
+            if ticket.id not in job_ids:
+                fate = ENDED
+            elif has_dead_letters and (job := await stored_job(queue, job_ids[ticket.id])) and job.state == "failed":
+                fate = TicketFate(TicketState.FAILED, job.error.decode(errors="replace"))
+            if fate != OFFERED:
+                _release(tx, marks.mark_key(messages.parts_prefix(queue.key), ticket.id))
+            fates[ticket.id] = fate
+        return fates
+
+    async def _forget_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> None:
+        """Remove what would keep finished jobs from running again."""
+        prefix = messages.parts_prefix(queue.key)
+        later_jobs = await self._jobs_of(queue, tickets)
+        for ticket in tickets:
+            assert isinstance(ticket.call, PutCall), "the tickets are of one kind"
+            if ticket.id not in later_jobs:
+                tx.delete(prefix + b"key:" + _key_of(ticket))
+            if ticket.call.outcome_part:
+                tx.delete(prefix + ticket.call.outcome_part)
+
+    async def _put_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, TicketFate]:
+        fates = {}
+        jobs = []
+        new_marks: list[bytes] = []
+        for ticket in tickets:
+            call = ticket.call
+            assert isinstance(call, PutCall), "the tickets are of one kind"
+            payload = await self._payload_of(ticket)
+            if len(payload) > PAYLOAD_BYTES_MAX:
+                payload = queue.payloads.store(tx, payload)
+            key = marks.mark_key(messages.parts_prefix(queue.key), ticket.id)
+            if call.is_again:  # its job stands for several calls, so it must not depend on one ticket
+                label = call.traceparent
+                _release(tx, key)
+                fates[ticket.id] = ENDED
+            else:
+                label = marks.TicketLabel(self._source_id, ticket.id, call.traceparent.decode()).encode()
+                new_marks += [key, marks.OFFERED]
+                fates[ticket.id] = OFFERED
+            delay_ms = max(0, call.delay_ms - int(ticket.age_s * 1000))
+            job = messages.NewJob(payload, delay_ms, _key_of(ticket), call.turn, call.priority, label)
+            jobs.append(((call.capacity, call.group, call.is_again), job))
+        for (capacity, group, is_again), alike in itertools.groupby(jobs, key=lambda pair: pair[0]):
+            put = messages.Put(capacity, [job for _, job in alike])
+            tx.execute(*put_command(queue.key, put, group, is_again=is_again))
+        if new_marks:
+            tx.execute("MSET", *new_marks)
+        return fates

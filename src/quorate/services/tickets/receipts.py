@@ -1,0 +1,51 @@
+"""Removes a receipt when it is old, and its work can no longer be repeated."""
+
+import asyncio
+from typing import Final
+
+import msgspec
+
+from quorate.client import Database
+from quorate.kernel.errors import Denied
+from quorate.services.queues.lookup import stored_job
+from quorate.services.queues.queue import Queue
+from quorate.services.tickets import statements
+from quorate.services.tickets.calls import EventOwner, JobOwner, ReceiptOwner
+from quorate.services.tickets.sources import SourceLink
+from quorate.services.workflows.records import Records, to_events
+
+_CHECK_AGAIN_S: Final = 86_400
+_DECODER: Final[msgspec.json.Decoder[ReceiptOwner]] = msgspec.json.Decoder(ReceiptOwner)
+
+
+async def prune_receipts(link: SourceLink, db: Database) -> int:
+    """Check a page of due receipts, and return their number."""
+    rows = await link.fetch(statements.TAKE_RECEIPTS, _CHECK_AGAIN_S)
+    owners = sorted({owner for _, owner, _ in rows if owner})
+    answers = await asyncio.gather(*(_may_be_needed(db, one) for one in owners))
+    needed = {owner for owner, is_needed in zip(owners, answers, strict=True) if is_needed}
+    if keys := [key for key, owner, has_ticket in rows if not has_ticket and owner not in needed]:
+        await link.fetch(statements.DELETE_RECEIPTS, keys)
+    return len(rows)
+
+
+async def _may_be_needed(db: Database, owner: str) -> bool:
+    try:
+        return await _is_unfinished(db, _DECODER.decode(owner))
+    except (msgspec.DecodeError, Denied):  # a later release or another user can tell
+        return True
+
+
+async def _is_unfinished(db: Database, owner: ReceiptOwner) -> bool:
+    if isinstance(owner, JobOwner):
+        job = await stored_job(Queue(db, owner.queue), owner.id)
+        return job is not None and job.state != "done"
+    if isinstance(owner, EventOwner):
+        position = await db.executor.read([b"HGET", owner.group_key.encode(), b"%d" % owner.partition], "linearizable")
+        return position is not None and int(position) < owner.position
+    records = Records(db, owner.workflow)
+    info = await records.info(owner.id)
+    if info is None or info.address.token != owner.token or info.has_ended:
+        return False
+    first = to_events(await records.read(b"LRANGE", records.key(owner.id, "history"), 0, 0))
+    return not owner.generation or any(event.attempt == owner.generation for event in first)

@@ -1,0 +1,188 @@
+"""The background work of a process for one database: it offers its own tickets, and sweeps those of all processes."""
+
+import asyncio
+import atexit
+import contextlib
+import math
+import threading
+import weakref
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from quorate.client import Database, fork_count
+from quorate.common.ticket_reports import REPORT_PREFIX, TicketReport
+from quorate.kernel.errors import Denied
+from quorate.services.running import RETRY_S
+from quorate.services.tickets import statements
+from quorate.services.tickets.binding import SourceBinding, bind
+from quorate.services.tickets.receipts import prune_receipts
+from quorate.services.tickets.sources import Rows, TicketSource, log
+from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
+from quorate.services.tickets.visits import TicketVisit
+
+_SWEEP_S: Final = 1.0
+_PRUNE_S: Final = 10.0
+# After an offer, the commits of this time share the next one.
+_LINGER_S: Final = 0.02
+# It ends, and disconnects, this long after the last call of `wake`.
+_IDLE_S: Final = 30.0
+_EXIT_S: Final = 1.0
+_REPORT_KEEP_S: Final = 86_400
+# More are left to the sweep.
+_WAITING_COUNT_MAX: Final = 20_000
+
+
+class TicketRelay:
+    """Runs on the loop of a client. Its public methods are for any thread."""
+
+    def __init__(self, source: TicketSource, db: Database, loop: asyncio.AbstractEventLoop) -> None:
+        self.db = db
+        self.fork_count = fork_count()
+        self._source = source
+        self._loop = loop
+        self._link = source.new_link()
+        self._lock = threading.Lock()
+        self._waiting_ids: list[str] = []
+        self._offered_count = 0
+        # Set while there is no reason to delay the end of the process.
+        self._settled = threading.Event()
+        self._settled.set()
+        self._woken = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._binding: SourceBinding | None = None
+        self._bind_at = self._prune_at = self._idle_at = -math.inf
+        self._problem = ""
+        _relays.add(self)
+
+    def wake(self, ticket_ids: Sequence[str]) -> None:
+        """See `TicketSource.wake`."""
+        with self._lock:
+            is_busy = bool(self._waiting_ids) and self._task is not None
+            self._waiting_ids += ticket_ids[: _WAITING_COUNT_MAX - len(self._waiting_ids)]
+            if ticket_ids:
+                self._settled.clear()
+        if not is_busy:
+            self._loop.call_soon_threadsafe(self._start)
+
+    def finish(self, timeout_s: float) -> None:
+        """Wait for the offers of this process, unless they are known to fail. A sweep makes those that are left."""
+        if self.fork_count == fork_count() and self._loop.is_running() and not (self._problem or self.db.is_closed):
+            self._settled.wait(timeout_s)
+
+    async def wait_for_offers(self) -> None:
+        """Like `finish`, on any loop, and only for the tickets that have committed so far."""
+        with self._lock:
+            count = self._offered_count + len(self._waiting_ids)
+        while self._offered_count < count and not (self._problem or self.db.is_closed):  # noqa: ASYNC110
+            await asyncio.sleep(_LINGER_S / 4)
+
+    def _start(self) -> None:
+        self._idle_at = self._loop.time() + _IDLE_S
+        self._woken.set()
+        if self._task is None and not self.db.is_closed:
+            self._task = self.db.spawn(self._run(), f"offer the tickets of {self._source.title}")
+
+    async def _run(self) -> None:
+        sweep_at = self._loop.time()
+        try:
+            while self._waiting_ids or self._problem or self._loop.time() < self._idle_at:
+                self._woken.clear()
+                try:
+                    await self._check_binding()
+                    await self._offer_waiting()
+                    if self._loop.time() >= sweep_at and not await self._sweep():
+                        sweep_at = self._loop.time() + _SWEEP_S
+                    self._problem = ""
+                except Exception as error:  # noqa: BLE001  (also of the settings; the tickets are safe)
+                    if not self._problem:
+                        log.warning("the tickets of %s wait: %s", self._source.title, error)
+                    self._problem = str(error)
+                    self._bind_at = -math.inf
+                    await asyncio.sleep(RETRY_S)
+                if not self._waiting_ids:
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout_at(sweep_at):
+                            await self._woken.wait()
+        finally:
+            self._task = None
+            await self._link.close()
+
+    async def _check_binding(self) -> None:
+        if self._binding is None and self._waiting_ids:  # the tables were made since the last look
+            self._bind_at = -math.inf
+        if self._loop.time() < self._bind_at:
+            return
+        binding = await bind(self._source, self._link, self.db)
+        if binding is None:
+            await self._link.close()
+        elif binding != self._binding and (refusal := binding.refusal(self._source)):
+            log.error("%s", refusal)
+        self._binding = binding
+        self._bind_at = self._loop.time() + GRACE_S
+
+    @property
+    def _is_bound(self) -> bool:
+        return self._binding is not None and self._binding.stored == self._binding.actual
+
+    async def _visit(self, rows: Rows) -> None:
+        assert self._binding is not None, "it is bound"
+        if rows:
+            await TicketVisit(self._source, self._link, self.db, self._binding.source_id).run(rows)
+
+    async def _offer_waiting(self) -> None:
+        ticket_ids = self._waiting_ids[:PAGE_COUNT]
+        if not ticket_ids:
+            return
+        if self._is_bound:
+            await self._visit(await self._link.fetch(statements.READ, ticket_ids))
+        with self._lock:
+            del self._waiting_ids[: len(ticket_ids)]
+            self._offered_count += len(ticket_ids)
+            if not self._waiting_ids:
+                self._settled.set()
+        if 0 < len(self._waiting_ids) < PAGE_COUNT:
+            await asyncio.sleep(_LINGER_S)
+
+    async def _sweep(self) -> bool:
+        """Work on one page of each kind, so that new tickets never wait for old ones. Return whether more are due."""
+        counts = [0]
+        if self._is_bound:
+            for state in (TicketState.NEW, TicketState.OFFERED):
+                rows = await self._link.fetch(statements.TAKE_DUE, state.value)
+                await self._visit(rows)
+                counts.append(len(rows))
+        if self._binding is not None and self._loop.time() >= self._prune_at:
+            await self._report(self._binding)
+            if self._is_bound and await self._prune():
+                return True
+            self._prune_at = self._loop.time() + _PRUNE_S
+        return max(counts) == PAGE_COUNT
+
+    async def _prune(self) -> bool:
+        """Remove a page of each kind of old rows. Return whether more are due."""
+        failed = await self._link.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
+        ended = await self._link.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
+        return PAGE_COUNT in (len(failed), len(ended), await prune_receipts(self._link, self.db))
+
+    async def _report(self, binding: SourceBinding) -> None:
+        key = REPORT_PREFIX + f"{binding.actual.database}/{binding.source_id}".encode()
+        rows = await self._link.fetch(statements.READ_OLDEST)
+        with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
+            if rows and (rows[0][1] > 2 * GRACE_S or not self._is_bound):
+                ticket_id, age_s, error = rows[0]
+                made_at = self.db.executor.env.clock.wall_ns() / 1e9 - age_s
+                report = TicketReport(ticket_id, made_at, binding.refusal(self._source) or error)
+                await self.db.put(key, msgspec.json.encode(report), ttl=_REPORT_KEEP_S)
+            elif await self.db.get(key) is not None:
+                await self.db.delete(key)
+
+
+_relays: Final[weakref.WeakSet[TicketRelay]] = weakref.WeakSet()
+
+
+@atexit.register
+def _finish_all() -> None:
+    for relay in list(_relays):
+        relay.finish(_EXIT_S)

@@ -1,0 +1,32 @@
+"""What `quorate tickets` and `manage.py quorate_tickets` do."""
+
+import asyncio
+from collections.abc import Callable
+
+from quorate.client import Database
+from quorate.services.tickets import statements
+from quorate.services.tickets.binding import bind, read_binding
+from quorate.services.tickets.sources import SourceError, TicketSource
+
+
+def summarize(source: TicketSource, write: Callable[[str], object], *, adopts: bool) -> None:
+    """Write the binding, the numbers of tickets and the latest errors. Raise SourceError if the database is refused."""
+    db, loop = source.cluster()
+    asyncio.run_coroutine_threadsafe(_summarize(source, db, write, adopts=adopts), loop).result()
+
+
+async def _summarize(source: TicketSource, db: Database, write: Callable[[str], object], *, adopts: bool) -> None:
+    link = source.new_link()
+    try:
+        binding = await (bind(source, link, db, adopts=True) if adopts else read_binding(source, link, db))
+        if binding is None:
+            raise SourceError(f"{source.title} has no tables for tickets, or is read-only; run its migrations")
+        write(f"{source.title}: {binding.stored if binding.stored.cluster else 'not used yet'}")
+        for state, count, age_s in await link.fetch(statements.COUNT_STATES):
+            write(f"{count:,} {state}, the oldest made {age_s:,.0f} s ago")
+        for ticket_id, state, error in await link.fetch(statements.READ_ERRORS):
+            write(f"{ticket_id} ({state}): {error}")
+        if binding.stored.cluster and (refusal := binding.refusal(source)):
+            raise SourceError(refusal)
+    finally:
+        await link.close()

@@ -1,0 +1,167 @@
+"""Takes some rows of tickets through their offers, in the order of their lines, and stores their next states."""
+
+import asyncio
+from collections import defaultdict
+from typing import Final
+
+import msgspec
+
+from quorate.client import Database
+from quorate.common import queue_messages as messages
+from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
+from quorate.services.running import OUTAGES
+from quorate.services.tickets import statements
+from quorate.services.tickets.calls import CommandCall, PutCall, decode_call
+from quorate.services.tickets.offers import DONE, OFFERED, UNREAD, Offer, OpenTicket, TicketFate
+from quorate.services.tickets.sources import Rows, SourceLink, TicketSource, log
+from quorate.services.tickets.statements import GRACE_S, TicketState
+
+_KEEP_S: Final = {TicketState.FAILED: 7 * 86_400, TicketState.ENDED: 3_600}
+_REFUSED_WAIT_S_MAX: Final = 60
+_CHECK_WAIT_S_MAX: Final = 3_600
+_BATCH_BYTES_MAX: Final = messages.BATCH_BYTES_MAX // 2
+
+
+def _target_of(ticket: OpenTicket) -> str:
+    """Return a name for tickets that go to one queue, stream or run, one after the other."""
+    if isinstance(ticket.call, PutCall) and not ticket.line:
+        return f"queue {ticket.call.queue}"
+    return ticket.line
+
+
+def _batches_of(tickets: list[OpenTicket]) -> list[list[OpenTicket]]:
+    """Divide the tickets of one target into offers."""
+    batches: list[list[OpenTicket]] = []
+    size_bytes = 0
+    for ticket in tickets:
+        may_share = isinstance(ticket.call, PutCall | CommandCall) and size_bytes < _BATCH_BYTES_MAX
+        if not (may_share and batches and type(batches[-1][0].call) is type(ticket.call)):
+            batches.append([])
+            size_bytes = 0
+        batches[-1].append(ticket)
+        size_bytes += len(ticket.payload or b"")
+    return batches
+
+
+def _wait_s(ticket: OpenTicket, state: TicketState) -> int:
+    """Return when a ticket is due again. Waits grow with its age, so that a large backlog is seldom read."""
+    if state == TicketState.NEW:
+        return max(GRACE_S, min(int(ticket.age_s / 10), _REFUSED_WAIT_S_MAX))
+    if state != TicketState.OFFERED:
+        return _KEEP_S[state]
+    wait_s = min(ticket.age_s, _CHECK_WAIT_S_MAX)
+    if isinstance(ticket.call, PutCall):
+        wait_s = max(wait_s, min(ticket.age_s, ticket.call.delay_ms / 1000 - ticket.age_s))
+    # A power of two, so that many tickets share one statement.
+    return max(GRACE_S, 1 << int(wait_s / 2).bit_length())
+
+
+class TicketVisit:
+    """The work on one page of tickets."""
+
+    def __init__(self, source: TicketSource, link: SourceLink, db: Database, source_id: str) -> None:
+        self._source = source
+        self._link = link
+        self._db = db
+        self._source_id = source_id
+        # The error of the first refused ticket of each line.
+        self._held_lines: dict[str, str] = {}
+        self._done_ids: list[str] = []
+        # The ids of tickets by their next state, error, wait and former state.
+        self._changes: dict[tuple[str, str, float, str], list[str]] = defaultdict(list)
+
+    async def run(self, rows: Rows) -> None:
+        """Visit some rows, and the new tickets before them in their lines."""
+        in_lines = {number: line for number, _, state, line, *_ in rows if line and state == TicketState.NEW}
+        await self._visit([row for row in rows if row[0] not in in_lines])
+        while lines := sorted(set(in_lines.values()) - self._held_lines.keys()):
+            page = await self._link.fetch(statements.READ_LINES, lines, max(in_lines))
+            await self._visit(page)
+            if len(page) < statements.PAGE_COUNT:
+                return
+
+    async def _visit(self, rows: Rows) -> None:
+        by_target = defaultdict(list)
+        for ticket in await self._decode(rows):
+            by_target[_target_of(ticket)].append(ticket)
+        errors = await asyncio.gather(*map(self._offer_all, by_target.values()), return_exceptions=True)
+        if self._done_ids:
+            await self._link.fetch(statements.DELETE_DONE, self._done_ids)
+            self._done_ids = []
+        while self._changes:
+            change, ticket_ids = self._changes.popitem()
+            await self._link.fetch(statements.CHANGE, *change, ticket_ids)
+        for error in filter(None, errors):
+            raise error
+
+    async def _decode(self, rows: Rows) -> list[OpenTicket]:
+        tickets = []
+        full_names: dict[tuple[str, str], str] = {}
+        for number, ticket_id, state, line, data, age_s, payload, has_receipt in sorted(rows, key=lambda row: row[0]):
+            if state in _KEEP_S:
+                continue
+            try:
+                call = decode_call(bytes(data))
+                if isinstance(call, PutCall) and call.backend:
+                    short_name = (call.backend, call.queue)
+                    if short_name not in full_names:
+                        full_names[short_name] = await self._source.queue_name(*short_name)
+                    call.queue = full_names[short_name]
+            except (BadPayload, UsageError) as error:  # another process may be able to
+                self._changes[state, str(error), GRACE_S, state].append(ticket_id)
+                self._held_lines[line] = str(error)
+                continue
+            known = None if payload is None else bytes(payload)
+            tickets.append(OpenTicket(number, ticket_id, state, line, call, max(0, age_s), known, bool(has_receipt)))
+        return tickets
+
+    async def _offer_all(self, tickets: list[OpenTicket]) -> None:
+        for batch in _batches_of(tickets):
+            await self._offer(batch)
+
+    async def _offer(self, batch: list[OpenTicket]) -> Exception | None:
+        """Offer some tickets together, or else one by one. Return the refusal of a single ticket."""
+        tickets = []
+        for ticket in batch:
+            if ticket.line and ticket.line in self._held_lines and ticket.state == TicketState.NEW:
+                self._note(ticket, TicketFate(TicketState.NEW, self._held_lines[ticket.line]))
+            else:
+                tickets.append(ticket)
+        if not tickets:
+            return None
+        try:
+            fates = await Offer(self._db, self._link, self._source_id, tickets).make()
+        except OUTAGES:
+            raise
+        except (DefiniteError, UsageError, msgspec.DecodeError) as refusal:
+            if len(tickets) == 1:
+                log.warning("the ticket %s of %s waits: %s", tickets[0].id, self._source.title, refusal)
+                self._hold(tickets[0], refusal)
+                return refusal
+            fates = {one.id: UNREAD for one in tickets}
+        last_refusal = None
+        for ticket in tickets:
+            if fates[ticket.id] != UNREAD:
+                self._note(ticket, fates[ticket.id])
+            elif isinstance(last_refusal, QueueFull):
+                self._hold(ticket, last_refusal)
+            else:
+                last_refusal = await self._offer([ticket])
+        return None
+
+    def _hold(self, ticket: OpenTicket, refusal: Exception) -> None:
+        error = f"{type(refusal).__name__}: {refusal}"
+        self._held_lines[ticket.line] = error
+        self._note(ticket, TicketFate(TicketState(ticket.state), error))
+
+    def _note(self, ticket: OpenTicket, fate: TicketFate) -> None:
+        if fate == DONE:
+            self._done_ids.append(ticket.id)
+            return
+        if fate == OFFERED and not ticket.line and ticket.age_s < GRACE_S:
+            return  # most jobs are done at their first sweep, which saves this write
+        assert fate.state is not None, "it is not done"
+        if fate.state == TicketState.FAILED and not isinstance(ticket.call, PutCall):
+            log.warning("the ticket %s of %s has failed: %s", ticket.id, self._source.title, fate.error)
+        error = fate.error.replace("\0", "")
+        self._changes[fate.state.value, error, _wait_s(ticket, fate.state), ticket.state].append(ticket.id)

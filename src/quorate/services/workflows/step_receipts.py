@@ -1,0 +1,100 @@
+"""Steps whose rows are in PostgreSQL; see `tickets/evidence.py`."""
+
+from collections.abc import Callable
+from typing import Any
+
+from quorate.client import Database, Held, Transaction
+from quorate.services.tickets import duties
+from quorate.services.tickets.calls import RunOwner
+from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fields
+from quorate.services.tickets.gate import gates_of
+from quorate.services.values import decode
+from quorate.services.workflows.history import STOPPED, Address, Event, RunInfo, to_data
+from quorate.services.workflows.operations import Call
+from quorate.services.workflows.pulse import Pulse
+from quorate.services.workflows.records import STEPS_PREFIX, Records, key_of
+from quorate.services.workflows.steps import run_attempt
+
+
+def _progress_of(db: Database, info: RunInfo) -> bytes:
+    """Return the key with the evidence. A step that was sent to other workers has that of the run that has sent it."""
+    run = info.address
+    if info.parent and run.workflow.startswith(STEPS_PREFIX):
+        run = info.parent[0]
+    return Records(db, run.workflow).key(run.id, "progress")
+
+
+async def forget_rows(db: Database, info: RunInfo) -> None:
+    """Make a paused run independent of its earlier commits."""
+    progress = _progress_of(db, info)
+    if fields := await read_fields(db, progress):
+        await db.execute("HDEL", progress, *fields)
+
+
+class StepReceipts:
+    """Runs the attempts of one activation. Without a database in PostgreSQL it adds nothing to them."""
+
+    def __init__(
+        self, db: Database, info: RunInfo, generation: int, held: Held, pause: Callable[[LostCommit], None]
+    ) -> None:
+        self._db = db
+        self._info = info
+        self._generation = generation
+        self._held = held
+        self._pause = pause
+        self._evidence = None
+        if (gates := gates_of(db)) and gates.has_postgresql:
+            self._evidence = RunEvidence(db, gates, _progress_of(db, info))
+
+    async def check(self) -> None:
+        """Raise LostCommit if PostgreSQL has lost a commit of the run."""
+        if self._evidence is not None:
+            await self._evidence.check()
+
+    async def run_attempt(self, run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
+        """Run the current attempt of a call, and return its outcome."""
+        evidence = self._evidence
+        if evidence is None:
+            return await run_attempt(run, path, call, tx, pulse, self._db)
+        not_counted = call._event("delayed", error=STOPPED, delay_s=0.0)
+        duty = self._duty_of(run, path, call, tx, pulse)
+        try:
+            duty.evidence = await evidence.check()
+        except LostCommit as loss:
+            self._pause(loss)
+            return not_counted
+        duties.latest.set(duty)
+        event = await run_attempt(run, path, call, tx, pulse, self._db)
+        if event.type != "succeeded":
+            return not_counted if duty.is_interrupted and evidence.gates.maybe_excuse(duty.key) else event
+        if duty.receipt_source is None:
+            return event
+        title = f"the step {call.name!r} ({path})"
+        if run == self._info.address:
+            await evidence.add(tx, duty, title)
+        else:  # that run may be in another Raft group
+            await evidence.patiently(lambda: self._db.run(lambda own: evidence.add(own, duty, title)))
+        return event
+
+    def _duty_of(self, run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse) -> duties.Duty:
+        kind = call.step.result_type
+        what = f"the result of {call.name!r}"
+        is_sent = run != self._info.address
+
+        def encode(result: object) -> bytes:
+            data = to_data(result, what, kind)
+            decode(data, kind, what)  # the rows of a step that fails for its result must not commit
+            return bytes(data)
+
+        def is_over() -> bool:
+            return tx._is_left or self._held.remaining <= 0 or pulse.attempt.loop.time() >= pulse.attempt.ends_at
+
+        return duties.Duty(
+            key=duties.receipt_key("step", key_of(run, path).encode()),
+            owner=RunOwner(run.workflow, run.id, run.token, 0 if is_sent else self._generation),
+            is_over=is_over,
+            has_used_tx=lambda: not tx.is_empty,
+            encode=encode,
+            decode=lambda data: decode(data, kind, what),
+            is_first=call._attempt == 1 and not is_sent,
+        )

@@ -1,0 +1,130 @@
+"""A Django project whose rows are in a real PostgreSQL."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import psycopg
+import pytest
+
+import quorate.sql
+import quorate.sync
+from tests.contract.postgresql.server import new_database
+from tests.contract.test_django import Project, wait_until
+from tests.releases.trees import FOURTH, environment_of, source_tree
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+NOTES = "CREATE TABLE notes (id serial PRIMARY KEY, text text)"
+MIGRATE = "from django.core.management import call_command\ncall_command('migrate', verbosity=0)\nfrom shop import *\n"
+
+
+class Site(Project):
+    def __init__(self, cluster, url, sql, logs):
+        super().__init__(Path(__file__).with_name("project"), "settings", f"{cluster.url}/app", logs)
+        self.cluster = cluster
+        self.sql = sql
+        self.environment["ROWS"] = url
+
+    def notes(self):
+        return [text for (text,) in self.sql.execute("SELECT text FROM notes ORDER BY text")]
+
+    def states(self):
+        return [state for (state,) in self.sql.execute("SELECT state FROM quorate_tickets ORDER BY number")]
+
+
+@pytest.fixture
+def site(make_cluster, tmp_path):
+    with new_database() as url, psycopg.connect(url, autocommit=True) as sql:
+        sql.execute(NOTES)
+        yield Site(make_cluster(1), url, sql, tmp_path)
+
+
+def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
+    site.cluster.start()
+    assert "Ran 4 tests" in site.run("test", "site_tests", "--noinput")
+    with new_database() as other:
+        site.environment["ROWS"] += f" {other}"
+        site.shell(
+            f"{MIGRATE}call_command('migrate', database='other')\nsql({NOTES!r}, using='other')\n"
+            "call_command('makemigrations', check=True)\nimport unittest\nunittest.main('cases', argv=['', '-v'])"
+        )
+
+
+def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
+    site.environment["LEASE"] = "3"
+    output = site.shell(
+        f"{MIGRATE}import quorate.django, django.db\nwith transaction.atomic():\n"
+        "    print(die_after_commit.enqueue('first').id)\n"
+        "    quorate.django.client().workflow_run('order', '1').signal_in(django.db.connection, 'paid')"
+    )
+    site.cluster.start()
+    with site.start("django", "quorate_worker"):
+        wait_until(lambda: site.states() == ["failed"])
+
+    assert site.notes() == ["first", "its follower"]
+    assert (
+        site.shell(f"from shop import *; print(die_after_commit.get_result({output.split()[0]!r}).return_value)")
+        == "first"
+    )
+
+
+def test_a_project_that_has_not_migrated_is_warned_and_a_copy_is_refused_until_it_is_adopted(site):
+    site.cluster.start()
+    dump = "from django.core.management import call_command\ncall_command('dumpdata')"
+    assert "run `manage.py migrate" in site.shell(f"from shop import *\nwrite.enqueue('before')\n{dump}")
+    site.shell(f"{MIGRATE}call_command('quorate_tickets', adopt=True)\nwrite.enqueue('open')")
+    site.environment["SHOP_DATABASE"] = f"{site.cluster.url}/copy"
+
+    with site.start("django", "quorate_worker") as worker, quorate.sync.connect(site.cluster.url) as db:
+        wait_until(lambda: "quorate_tickets --database default --adopt" in worker.text())
+        assert db.queue("app:default").counts().ready >= 1
+        assert site.notes() == []
+        assert "name 'copy'" in site.run("quorate_tickets", "--adopt")
+        wait_until(lambda: not site.states())
+
+    assert site.notes() == ["open"]
+
+
+@pytest.mark.soak
+def test_workers_of_the_last_release_double_no_task(site):
+    site.cluster.start()
+    site.shell(f"{MIGRATE}for number in range(20): write.enqueue(f'{{number:03}}')")
+    own = site.environment
+    site.environment = own | environment_of(source_tree(FOURTH))
+    with site.start("django", "quorate_worker"):
+        site.environment = own
+        wait_until(site.notes)
+        with site.start("django", "quorate_worker") as worker:
+            wait_until(lambda: "runs app:default" in worker.text())
+            site.shell(
+                "from shop import *\nfor number in range(20, 300): [write, plain][number % 2].enqueue(f'{number:03}')"
+            )
+            wait_until(lambda: set(site.states()) == {"ended"})
+
+    assert site.notes() == [f"{number:03}" for number in range(300)]
+
+
+@pytest.mark.soak
+def test_tables_move_into_the_cluster_with_open_tickets(site):
+    site.cluster.start()
+    site.shell(
+        f"{MIGRATE}call_command('quorate_tickets', adopt=True)\nwrite.enqueue('offered'); plain.enqueue('plain')"
+    )
+    site.shell(
+        "from shop import *\nfrom quorate.services import tickets\ntickets.TicketSource.wake = print\n"
+        "write.enqueue('new')\nimport quorate.django\n"
+        "quorate.django.client().stream('events').append_in(connections['default'], 1)"
+    )
+    former = site.environment["ROWS"]
+    site.environment["ROWS"] = url = site.environment["SHOP_DATABASE"]
+    site.run("migrate")
+    subprocess.run([sys.executable, "-m", "quorate", "sql", url, "--import", former], check=True, timeout=120)
+
+    with site.start("django", "quorate_worker") as worker, quorate.sync.connect(site.cluster.url) as db:
+        site.sql = quorate.sql.open(db, "app")
+        wait_until(lambda: set(site.states()) == {"ended"} or "wait" in worker.text())
+        assert "wait" not in worker.text()
+        assert site.notes() == ["new", "offered", "plain"]
+        assert len(list(db.stream("events").read())) == 1
+        site.sql.close()
