@@ -14,6 +14,7 @@ from quorate.client import Transaction
 from quorate.django.db.base import DatabaseWrapper
 from quorate.django.locations import Location, locate_service
 from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
+from quorate.django.tasks.history import EndState, list_ended, position_of
 from quorate.django.tasks.records import (
     START_STORED_AFTER_S,
     Call,
@@ -44,6 +45,7 @@ _DEFAULTS: Final[dict[str, Any]] = {
 # The id of a result is random characters, "-" and the name of the queue. Django promises fewer than 64 characters.
 _RANDOM_COUNT: Final = 22
 _QUEUE_NAME_COUNT_MAX: Final = 40
+_PAGE_BYTES_MAX: Final = 8 << 20
 _START_POLL_COUNT: Final = 10
 
 
@@ -161,11 +163,14 @@ class QuorateBackend(BaseTaskBackend):
 
     def get_result(self, result_id: str) -> Any:
         """Return the state of a task. Raise TaskResultDoesNotExist if it was never committed, or is no longer kept."""
-        random, _, queue_name = str(result_id).partition("-")
-        is_valid = len(random) == _RANDOM_COUNT and random.isascii() and _is_queue_name(queue_name)
-        if not is_valid or (found := self._find(result_id, queue_name)) is None:
+        if (found := self._find_by_id(result_id)) is None:
             raise TaskResultDoesNotExist(result_id)
         return to_result(*found, self.alias)
+
+    def _find_by_id(self, result_id: str) -> tuple[Progress, str] | None:
+        random, _, queue_name = str(result_id).partition("-")
+        is_valid = len(random) == _RANDOM_COUNT and random.isascii() and _is_queue_name(queue_name)
+        return self._find(result_id, queue_name) if is_valid else None
 
     def _find(self, result_id: str, queue_name: str) -> tuple[Progress, str] | None:
         """Return the progress and the status of a task."""
@@ -220,6 +225,29 @@ class QuorateBackend(BaseTaskBackend):
         found = self._find(call.id, call.queue_name)
         return found[0] if found else Progress.of(call)
 
+    @staticmethod
+    def _stored_progress(queue: Any, call: Call) -> Progress:
+        """Return what workers have stored of a task, with one read."""
+        return queue._loop.run(read_progress(queue._inner, call.id)) or Progress.of(call)
+
+    @staticmethod
+    def _list_ended(
+        queue: Any, state: EndState, *, word: str, start: str, count: int
+    ) -> tuple[list[tuple[Call, Progress]], str | None]:
+        """Return a page of `list_ended`, and the position of the next one. Large tasks make it shorter."""
+        found: list[tuple[Call, Progress]] = []
+        size_bytes = 0
+        entries = queue._loop.run(list_ended(queue._inner, state, word=word, start=start, count=count + 1))
+        for index, entry in enumerate(entries):
+            if index == count or size_bytes > _PAGE_BYTES_MAX:
+                return found, entry.position
+            progress = queue._loop.run(read_progress(queue._inner, entry.result_id))
+            # After PostgreSQL has lost its commit, a task runs again and leaves its first entry behind.
+            if progress and position_of(entry.result_id, progress.finished_at or 0) == entry.position:
+                found.append((progress.decoded_call(), progress))
+                size_bytes += len(progress.call) + len(progress.value)
+        return found, None
+
     def _note_cancellation(self, call: Call) -> None:
         """Make a task FAILED whose job was removed, unless it has finished."""
         queue = self.location.client.queue(self.location.queue_name(call.queue_name))
@@ -231,6 +259,8 @@ class QuorateBackend(BaseTaskBackend):
                 progress.errors.append(("quorate.services.JobFailed", "the task was cancelled"))
                 progress.outcome, progress.finished_at = "FAILED", time.time()
                 progress.store_in(tx, queue._inner, call.id, self.keep_s)
+            if progress.outcome == "FAILED":
+                progress.list_in(tx, queue._inner, "cancelled", self.keep_s)
 
         queue._loop.run(queue._inner.db.run(fail))
         for source in task_tickets.sources():

@@ -14,6 +14,7 @@ from django.utils.module_loading import import_string
 from quorate.client import Transaction
 from quorate.common import queue_messages
 from quorate.django.tasks.framework import InvalidTask, base
+from quorate.django.tasks.history import EndedTask, EndState, entry_key, position_of
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.services import Queue, decode, objects
 
@@ -36,6 +37,14 @@ class Call(msgspec.Struct, kw_only=True, omit_defaults=True):
     enqueued_at: float
     # See `values.py`.
     exact: dict[str, str] = {}
+
+
+class _Name(msgspec.Struct):
+    id: str
+    path: str
+
+
+_decode_name: Final = msgspec.json.Decoder(_Name).decode
 
 
 class Progress(msgspec.Struct, kw_only=True):
@@ -63,6 +72,19 @@ class Progress(msgspec.Struct, kw_only=True):
         if len(data := msgspec.msgpack.encode(self)) > _INLINE_BYTES_MAX:
             data = queue.payloads.store(tx, data, keep_ms=round(keep_s * 1000))
         tx.put(progress_key(queue, result_id), data, ttl=keep_s)
+        if self.outcome == "SUCCESSFUL":
+            self.list_in(tx, queue, "successful", keep_s)
+
+    def list_in(self, tx: Transaction, queue: Queue, state: EndState, keep_s: float) -> None:
+        """Add it to the index of the tasks that have ended."""
+        named = _decode_name(self.call)
+        entry = EndedTask(position_of(named.id, self.finished_at or 0), named.path)
+        tx.put(entry_key(queue, state, entry), b"", ttl=keep_s)
+
+    def decoded_call(self) -> Call:
+        """Return the task with its arguments."""
+        call: Call = decode(self.call, Call, "the arguments of the task")
+        return call
 
 
 def progress_key(queue: Queue, result_id: str) -> bytes:
@@ -110,7 +132,7 @@ def _to_datetime(seconds: float | None) -> datetime | None:
 
 def to_result(progress: Progress, status: str, backend: str) -> Any:
     """Return a `TaskResult`."""
-    call = decode(progress.call, Call, "the arguments of the task")
+    call = progress.decoded_call()
     task = find_task(call.path)
     options = {"priority": call.priority, "queue_name": call.queue_name, "run_after": _to_datetime(call.run_after)}
     if task.backend != backend or any(getattr(task, name) != value for name, value in options.items()):

@@ -1,19 +1,24 @@
 """The pages. Each model has one view, which shows the counts, a list, or one job or run."""
 
-from typing import Any
+import time
+from typing import Any, Final
 
 from django.contrib import admin, messages
 from django.contrib.admin.models import CHANGE, LogEntry
 from django.contrib.contenttypes.models import ContentType
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import BadRequest, PermissionDenied
 from django.http import HttpResponseRedirect
 from django.template.response import TemplateResponse
 from django.urls import path
 from django.utils.http import urlencode
 
 from quorate.django.work_admin.models import Job, Run
-from quorate.django.work_admin.sources import JobSource, RunSource
+from quorate.django.work_admin.searches import RetryPosition
+from quorate.django.work_admin.sources import JobSource, Listed, RunSource, list_schedules
 from quorate.kernel.errors import QuorateError
+
+# Well below the usual timeouts of web servers.
+_RETRY_S_MAX: Final = 5.0
 
 
 @admin.register(Job, Run)
@@ -40,26 +45,74 @@ class WorkAdmin(admin.ModelAdmin):
         context["title"] = request.GET.get("in") or self.opts.verbose_name_plural.capitalize()
         try:
             source = JobSource() if self.model is Job else RunSource()
-            if request.method == "POST":
+            if request.method != "POST":
+                context |= self._content(request, source)
+            elif request.POST.get("action") != "retry_all" or not isinstance(source, JobSource):
                 return self._act(request, source)
-            context |= self._content(request, source)
+            elif rest := self._retry_all(request, source):
+                context["retrying"] = rest
+            else:
+                return HttpResponseRedirect(_list_url(request))
         except QuorateError as error:
             self.message_user(request, str(error), messages.ERROR)
         request.current_app = self.admin_site.name
         return TemplateResponse(request, "quorate_work/page.html", context)
 
     def _content(self, request: Any, source: JobSource | RunSource) -> dict[str, Any]:
-        place, state, parts, after = request.GET.get("in"), request.GET.get("state", "failed"), list[Any](), None
-        if not place:
-            counts = [(name, [(one, own[one]) for one in source.states]) for name, own in source.counts().items()]
-            return {"counts": counts, "states": source.states}
-        if "id" in request.GET:
-            listed, parts = source.details(place, request.GET["id"])
-            rows, state = [listed], listed.state
-        else:
-            rows, after = source.page(place, state, request.GET.get("after"))
+        place = request.GET.get("in", "")
+        state = request.GET.get("state", "failed")
+        after = request.GET.get("after")
+        if place and "id" in request.GET:
+            return self._details(request, source, place, request.GET["id"])
+        if isinstance(source, RunSource):
+            if not place:
+                return _overview(source)
+            return self._table(request, source, place, state, *source.page(place, state, after))
+        word = request.GET.get("q", "").strip()
+        search = {"has_search": True, "word": word}
+        if word and (found := source.place_of(word, place)):
+            return search | self._details(request, source, found, word)
+        if place:
+            search |= {"listed_state": state, "may_retry_all": state == "failed" and self._may(request, "retry")}
+            return search | self._table(request, source, place, state, *source.page(place, state, after, word))
+        if word:
+            return search | {"sections": source.search(word)}
+        return search | _overview(source) | {"parts": list_schedules()}
+
+    def _details(self, request: Any, source: JobSource | RunSource, place: str, one_id: str) -> dict[str, Any]:
+        listed, parts = source.details(place, one_id)
+        # A search finds a task in any place, and the id of a job is valid only in its own.
+        target = "?" + urlencode({"in": place, "state": listed.state})
+        table = self._table(request, source, place, listed.state, [listed], None)
+        return table | {"title": place, "parts": parts, "target": target}
+
+    def _table(
+        self, request: Any, source: JobSource | RunSource, place: str, state: str, rows: list[Listed], after: str | None
+    ) -> dict[str, Any]:
         actions = [name for name, states in source.actions if state in states and self._may(request, name)]
-        return {"place": place, "subtitle": state, "rows": rows, "parts": parts, "after": after, "actions": actions}
+        return {"place": place, "subtitle": state, "rows": rows, "after": after, "actions": actions}
+
+    def _retry_all(self, request: Any, source: JobSource) -> dict[str, str]:
+        """Retry the dead letters that match. If that takes long, return the fields of the form that continues it."""
+        if not self._may(request, "retry"):
+            raise PermissionDenied
+        place = request.GET.get("in", "")
+        word = request.GET.get("q", "").strip()
+        position = None
+        done_count = 0
+        if "cursor" in request.POST:
+            position = RetryPosition(request.POST["cursor"], _posted_count(request, "left"))
+            done_count = _posted_count(request, "done")
+        else:
+            self._log(request, place, f"all that match {word!r}", "retry")
+        until = time.monotonic() + _RETRY_S_MAX
+        while position is None or position.left_count > 0:
+            count, position = source.retry_next(place, word, position)
+            done_count += count
+            if position.left_count > 0 and time.monotonic() >= until:
+                return {"cursor": str(position.cursor), "left": str(position.left_count), "done": str(done_count)}
+        self._report(request, "retry", done_count)
+        return {}
 
     def _act(self, request: Any, source: JobSource | RunSource) -> Any:
         action, place, count = request.POST.get("action", ""), request.GET.get("in", ""), 0
@@ -72,16 +125,39 @@ class WorkAdmin(admin.ModelAdmin):
                 self.message_user(request, str(error), messages.ERROR)
                 continue
             count += 1
-            LogEntry.objects.create(
-                user_id=request.user.pk,
-                content_type=ContentType.objects.get_for_model(self.model),
-                object_id=one,
-                object_repr=f"{place} {one}"[:200],
-                action_flag=CHANGE,
-                change_message=action,
-            )
+            self._log(request, place, one, action)
+        self._report(request, action, count)
+        return HttpResponseRedirect(_list_url(request))
+
+    def _log(self, request: Any, place: str, which: str, action: str) -> None:
+        LogEntry.objects.create(
+            user_id=request.user.pk,
+            content_type=ContentType.objects.get_for_model(self.model),
+            object_id=which,
+            object_repr=f"{place} {which}"[:200],
+            action_flag=CHANGE,
+            change_message=action,
+        )
+
+    def _report(self, request: Any, action: str, count: int) -> None:
         noun = self.opts.verbose_name if count == 1 else self.opts.verbose_name_plural
         self.message_user(request, f"Asked to {action} {count} {noun}.", messages.INFO if count else messages.WARNING)
-        return HttpResponseRedirect(
-            f"{request.path}?{urlencode({'in': place, 'state': request.GET.get('state', 'failed')})}"
-        )
+
+
+def _overview(source: JobSource | RunSource) -> dict[str, Any]:
+    counts = [(name, [(one, own[one]) for one in source.states]) for name, own in source.counts().items()]
+    return {"counts": counts, "states": source.states}
+
+
+def _list_url(request: Any) -> str:
+    query = {"in": request.GET.get("in", ""), "state": request.GET.get("state", "failed")}
+    if word := request.GET.get("q"):
+        query["q"] = word
+    return f"{request.path}?{urlencode(query)}"
+
+
+def _posted_count(request: Any, name: str) -> int:
+    try:
+        return int(request.POST.get(name, ""))
+    except ValueError:
+        raise BadRequest(f"{name} must be a number") from None

@@ -2,18 +2,25 @@
 
 import contextlib
 import reprlib
-from datetime import UTC, datetime
+import time
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from quorate.api import SyncDatabase
+from quorate.common import queue_messages
 from quorate.django import client
+from quorate.django.work_admin.searches import RetryPosition, find_jobs, retry_some
 from quorate.kernel.errors import Denied, Refused
-from quorate.services import Workflow, decode_for_display
+from quorate.services import Plan, Workflow, decode_for_display
 
+_QUEUED: Final = ("ready", "delayed", "blocked", "running", "failed")
+_ENDED: Final = ("successful", "cancelled")
 _PAGE_COUNT: Final = 50
+_SECTION_COUNT: Final = 10
+_SEARCH_S_MAX: Final = 1.5
 _STEP_COUNT_MAX: Final = 500
 _short: Final = reprlib.Repr()
 _short.maxstring = _short.maxother = 200
@@ -45,14 +52,90 @@ def _to_time(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
 
 
+def _task_fields(call: Any, progress: Any) -> dict[str, object]:
+    """Return the columns of a task. The start and the duration are those of its last attempt."""
+    keywords = [f"{word}={_short.repr(value)}" for word, value in call.kwargs.items()]
+    duration = None
+    if progress.outcome and progress.finished_at and progress.last_attempted_at:
+        duration = f"{progress.finished_at - progress.last_attempted_at:.3f} s"
+    return {
+        "work": f"{call.path}({', '.join([*map(_short.repr, call.args), *keywords])})",
+        "enqueued": _to_time(call.enqueued_at),
+        "started": _to_time(progress.last_attempted_at),
+        "finished": _to_time(progress.finished_at) if progress.outcome else None,
+        "duration": duration,
+        "attempts": len(progress.worker_ids),
+    }
+
+
+class _FoundTask(NamedTuple):
+    place: str
+    # Its state if it has no job.
+    state: str
+    call: Any
+    progress: Any
+    job: Any
+
+
+def _find_task(result_id: str) -> _FoundTask | None:
+    for backend in _backends():
+        if found := backend._find_by_id(result_id):
+            progress, status = found
+            call = progress.decoded_call()
+            place = backend.location.queue_name(call.queue_name)
+            queue = backend.location.client.queue(place)
+            job_id = queue.id_of(result_id)
+            job = None if job_id is None else queue.job(job_id)
+            state = {"SUCCESSFUL": "successful", "FAILED": "cancelled"}.get(status, "not in its queue yet")
+            return _FoundTask(place, state, call, progress, job)
+    return None
+
+
+def list_schedules() -> list[dict[str, object]]:
+    """Return those of SCHEDULES, and the other ones that the project's login may list."""
+    schedules = {}
+    with contextlib.suppress(Denied):
+        schedules = {name: (_client(), "") for name in _client().queue_names() if name.startswith("schedule.")}
+    for backend in _backends():
+        for name, entry in backend.options["SCHEDULES"].items():
+            full_name = "schedule." + backend.location.queue_name(name, prefix="schedule.")
+            schedules[full_name] = (backend.location.client, entry.get("task"))
+    rows = []
+    for name, (db, task) in sorted(schedules.items()):
+        with contextlib.suppress(Denied):
+            queue = db.queue(name)
+            plan = db.get(queue_messages.parts_prefix(queue._inner.key) + b"plan", Plan)
+            if plan or task:
+                row = {"schedule": name.removeprefix("schedule."), "task": task, "workers": queue.counts().workers}
+                rows.append(row | _plan_fields(plan))
+    return rows
+
+
+def _plan_fields(plan: Plan | None) -> dict[str, object]:
+    if plan is None:
+        return {"every": None, "next tick": "no worker has started it"}
+    if plan.is_new:
+        plan.after_ms = round(time.time() * 1000)
+    rule = timedelta(milliseconds=plan.rule) if isinstance(plan.rule, int) else f"{plan.rule} ({plan.timezone})"
+    return {"every": rule, "next tick": plan.next_tick()}
+
+
+def _aligned(rows: list[Listed]) -> list[Listed]:
+    """Give all rows the columns in which any has a value. A queue may have both tasks and other jobs."""
+    widest = max((row.fields for row in rows), key=len, default={})
+    names = [name for name in widest if any(row.fields.get(name) not in (None, "") for row in rows)]
+    return [row._replace(fields={name: row.fields.get(name) for name in names}) for row in rows]
+
+
 class JobSource:
     """The queues of TASKS, and the other ones that the project's login may list."""
 
-    states = ("ready", "delayed", "blocked", "running", "failed")
+    states = (*_QUEUED, *_ENDED)
     # The states in which each button appears.
-    actions = (("retry", ("failed", "delayed")), ("cancel", states))
+    actions = (("retry", ("failed", "delayed")), ("cancel", _QUEUED))
 
     def __init__(self) -> None:
+        self._search_until = time.monotonic() + _SEARCH_S_MAX
         self._queues = {}
         with contextlib.suppress(Denied):
             names = [name for name in _client().queue_names() if not name.startswith(("workflow.", "schedule."))]
@@ -67,19 +150,75 @@ class JobSource:
         for name, queue in sorted(self._queues.items()):
             with contextlib.suppress(Denied):
                 found[name] = queue.counts()._asdict()
+                # A queue counts the jobs that have ever ended, and not those that are still kept.
+                found[name] |= dict.fromkeys(_ENDED, "list" if self._has_tasks(name) else "")
         return found
 
-    def page(self, place: str, state: Any, after: str | None) -> tuple[list[Listed], str | None]:
-        """Return some jobs, and the position of the next page."""
-        page = self._queue(place).jobs(state, limit=_PAGE_COUNT, cursor=after)
-        return [self._listed(place, job) for job in page.jobs], page.cursor
+    def page(
+        self, place: str, state: Any, after: str | None, word: str = "", count: int = _PAGE_COUNT
+    ) -> tuple[list[Listed], str | None]:
+        """Return some jobs, and the position of the next page. With a word, only those that have it in their names."""
+        queue = self._queue(place)
+        if state in _ENDED:
+            if not self._has_tasks(place):
+                return [], None
+            ended, cursor = _backends()[0]._list_ended(queue, state, word=word, start=after or "", count=count)
+            return [Listed(call.id, state, _task_fields(call, progress)) for call, progress in ended], cursor
+        search = find_jobs(queue._inner, state, word=word, cursor=after, count=count, until=self._search_until)
+        found, cursor = queue._loop.run(search)
+        return _aligned([self._listed(place, job) for one in found if (job := queue.job(one.id))]), cursor
 
-    def details(self, place: str, job_id: str) -> tuple[Listed, list[dict[str, object]]]:
-        """Return a job, and the errors of a task."""
-        job, errors = self._job(place, job_id), []
-        if task := self._task(place, job):
-            errors = task[0]._progress_of(task[1]).errors
-        return self._listed(place, job), [{"error": name, "traceback": text} for name, text in errors]
+    def search(self, word: str) -> list[tuple[str, str, list[Listed], str | None]]:
+        """Return the first page of each place and state that has a match, or was not read to its end."""
+        sections: list[tuple[str, str, list[Listed], str | None]] = []
+        for place, counts in self.counts().items():
+            if self.place_of(word, place):
+                listed, _ = self.details(place, word)
+                sections.append((place, listed.state, [listed], None))
+                continue
+            for state in filter(counts.get, reversed(self.states)):
+                rows, after = self.page(place, state, None, word, _SECTION_COUNT)
+                if rows or after:
+                    sections.append((place, state, rows, after))
+        return sections
+
+    def place_of(self, word: str, place: str) -> str | None:
+        """Return the place of the task with this id, or the given one if it has a job with this id."""
+        if task := _find_task(word):
+            return task.place
+        with contextlib.suppress(Refused):
+            self._job(place, word)
+            return place
+        return None
+
+    def details(self, place: str, one_id: str) -> tuple[Listed, list[dict[str, object]]]:
+        """Return a job or a task by its id, and the errors of a task."""
+        if (found := _find_task(one_id)) and found.place == place:
+            progress = found.progress
+            listed = Listed(one_id, found.state, _task_fields(found.call, progress))
+            if found.job is not None:
+                listed = self._listed(found.place, found.job)
+            elif found.state == "successful":
+                listed.fields["result"] = _short.repr(decode_for_display(progress.value, "the result"))
+        else:
+            job = self._job(place, one_id)
+            if (task := self._task(place, job)) is None:
+                return self._listed(place, job), []
+            listed = self._listed(place, job)
+            progress = task[0]._progress_of(task[1])
+        listed.fields["workers"] = ", ".join(progress.worker_ids)
+        return listed, [{"error": name, "traceback": text} for name, text in progress.errors]
+
+    def retry_next(self, place: str, word: str, position: RetryPosition | None) -> tuple[int, RetryPosition]:
+        """Retry some of the dead letters that match, from the first one or from a position; see `retry_some`."""
+        queue = self._queue(place)
+        position = position or RetryPosition(None, max(1, queue.counts().failed))
+        done: tuple[int, RetryPosition] = queue._loop.run(retry_some(queue._inner, word, position))
+        return done
+
+    @staticmethod
+    def _has_tasks(place: str) -> bool:
+        return any(place.startswith(f"{one.location.name}:") for one in _backends())
 
     def retry(self, place: str, job_id: str) -> None:
         """Run a dead letter or a delayed job now."""
@@ -112,11 +251,13 @@ class JobSource:
         return next(((one, call) for one in _backends() if (call := one._call_in(place, job.payload))), None)
 
     def _listed(self, place: str, job: Any) -> Listed:
-        work = _short.repr(job.payload)
+        fields: dict[str, object] = {"work": _short.repr(job.payload)}
         if task := self._task(place, job):
-            keywords = [f"{word}={_short.repr(value)}" for word, value in task[1].kwargs.items()]
-            work = f"{task[1].path}({', '.join([*map(_short.repr, task[1].args), *keywords])})"
-        fields = {"work": work, "attempts": job.attempts, "due": job.due_at, "error": job.error}
+            backend, call = task
+            fields = {"task id": call.id} | _task_fields(call, backend._stored_progress(self._queue(place), call))
+            if job.state != "failed":  # those of a dead letter that was retried
+                fields |= {"finished": None, "duration": None}
+        fields |= {"attempts": job.attempts, "due": job.due_at, "error": job.error}
         return Listed(str(job.id), job.state, fields)
 
 
