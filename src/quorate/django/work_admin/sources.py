@@ -20,7 +20,7 @@ _QUEUED: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ENDED: Final = ("successful", "cancelled")
 _PAGE_COUNT: Final = 50
 _SECTION_COUNT: Final = 10
-_SEARCH_S_MAX: Final = 1.5
+_SEARCH_S_MAX: Final = 5.0
 _STEP_COUNT_MAX: Final = 500
 _short: Final = reprlib.Repr()
 _short.maxstring = _short.maxother = 200
