@@ -8,6 +8,7 @@ import multiprocessing.util
 import os
 import secrets
 import sys
+import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -33,7 +34,10 @@ REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the URL that the test runner has replaced."""
 
 _SCHEME: Final = "quorate://"
+_LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _RUN_MARK: Final = secrets.token_hex(4)
+# Set for the whole process, because other threads deliver the tasks of the one that has the connection.
+_uses_real_rows: Final = threading.Event()
 
 
 @dataclass(frozen=True)
@@ -146,7 +150,7 @@ def _location_of(url: str, user: str, password: str, *, is_for_tests: bool) -> L
     name = TEST_DATABASE_PREFIX + parts.name if is_for_tests else parts.name
     if not parts.directory:
         login = {word: text for word, text in (("user", user), ("password", password)) if text}
-        return Location(parts.cluster, parts.options | login, parts.keyspace, name)
+        return Location(parts.cluster, _with_login_of_environment(parts.options | login), parts.keyspace, name)
     try:
         address, password = address_of(parts.directory)
     except UsageError as cause:
@@ -154,6 +158,14 @@ def _location_of(url: str, user: str, password: str, *, is_for_tests: bool) -> L
     location = Location(_SCHEME + address, {"user": "default", "password": password}, "", name)
     closers.append(location.client.close)  # before the store stops
     return location
+
+
+def _with_login_of_environment(options: dict[str, Any]) -> dict[str, Any]:
+    """Complete a login that has no secret. One that has is not mixed with variables, which may be another user's."""
+    if "password" in options or "certificate" in options:
+        return options
+    found = {word: text for word in _LOGIN if (text := os.environ.get(f"QUORATE_{word.upper()}"))}
+    return found | options
 
 
 def locate_database(settings: Mapping[str, Any]) -> Location:
@@ -165,21 +177,25 @@ def _is_testing() -> bool:
     """Return whether tests run. Their runner calls `setup_test_environment`, and may need no database.
 
     Django's tutorial makes that call in a shell too. There the rows stay real, so their tasks must stay real as well.
+    That needs evidence: the command `shell`, or an open connection to a real database. Any sign of tests overrules it.
     """
     if not hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
         return False
-    program = getattr(getattr(sys.modules.get("__main__"), "__spec__", None), "name", "")
-    if "django.test.runner" in sys.modules or "_pytest" in sys.modules or program == "unittest.__main__":
+    has_runner = "django.test.runner" in sys.modules or "_pytest" in sys.modules
+    if has_runner or any(map(_has_no_real_rows, connections.settings.values())):
         return True
-    return any(map(_has_no_real_rows, connections.settings.values()))
+    own = connections.all(initialized_only=True)
+    if any("chunked_cursor" in vars(one) for one in own):  # a SimpleTestCase has replaced it, to forbid queries
+        return True
+    if "django.core.management.commands.shell" in sys.modules or any(one.connection is not None for one in own):
+        _uses_real_rows.set()
+    return not _uses_real_rows.is_set()
 
 
 def _has_no_real_rows(settings: Mapping[str, Any]) -> bool:
     name = str(settings["NAME"])
     if is_url(name):
         return bool(name != settings.get(REAL_NAME, name))
-    if settings["ENGINE"] == "django.db.backends.dummy":
-        return len(connections.settings) == 1
     return name == settings["TEST"]["NAME"] or name.startswith((TEST_DATABASE_PREFIX, "file:memorydb_"))
 
 

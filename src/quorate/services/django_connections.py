@@ -63,5 +63,7 @@ def _outside_of_blocks() -> list[Any]:
 
 def _close_old(connections: list[Any]) -> None:
     for connection in connections:
+        if any(block._from_testcase for block in connection.atomic_blocks):
+            continue  # a test shares it with this thread, and would lose its rows
         connection.queries_log.clear()
         connection.close_if_unusable_or_obsolete()

@@ -11,6 +11,7 @@ if "PROBE_POSTGRESQL" in os.environ:
 
     PARTS = {word.upper(): text for word, text in conninfo_to_dict(os.environ["PROBE_POSTGRESQL"]).items()}
     DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": PARTS.pop("DBNAME"), **PARTS}}
+    DATABASES["default"]["TEST"] = {"TEMPLATE": "template0"}  # template1 has the clock of the simulator
 INSTALLED_APPS = [*INSTALLED_APPS, "quorate.django"]  # noqa: F405
 CACHES = {"default": {"BACKEND": "quorate.django.cache.QuorateCache", "LOCATION": URL}}
 STORAGES = {"staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"}}

@@ -73,7 +73,7 @@ def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
         raise UsageError(f"the QUEUES of TASKS[{alias!r}] are {', '.join(sorted(backend.queues))}, got {unknown[0]!r}")
     location = backend.location
     app = App(location.cluster, **location.options)
-    app._connection.environment = {}  # as for the site, only the settings have the login
+    app._connection.environment = {}  # the location has the whole login, as for the site
     for name in names:
         _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
     declare_schedules(app, backend, names)
