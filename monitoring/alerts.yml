@@ -241,6 +241,13 @@ groups:
         annotations:
           summary: Runs of a workflow are paused and wait for a person.
           runbook: docs/runbook.md#quoraterunspaused
+      - alert: QuorateTicketsWaiting
+        expr: max by (job) (quorate_oldest_ticket_seconds) > 60
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Work that PostgreSQL has committed does not reach the cluster.
+          runbook: docs/runbook.md#quorateticketswaiting
       - alert: QuorateSqlBlocked
         expr: max by (job) (max_over_time(quorate_sql_oldest_blocker_seconds[2m])) > 30
         for: 0m

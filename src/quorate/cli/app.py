@@ -22,6 +22,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     "worker": ("Run the jobs, workflows and schedules of an application.", "worker:worker"),
     "queues": ("Show the jobs in the queues, and retry dead letters.", "queues:queues"),
     "workflows": ("List, inspect, signal, resume and cancel workflows.", "workflows:app"),
+    "tickets": ("Show or adopt the tickets in your PostgreSQL.", "tickets:tickets"),
     "prove": ("Test your own code under faults in the simulator.", "prove:prove"),
     "init": ("Write the files and passwords of a secure cluster.", "deployment:init"),
     "serve": ("Run one node.", "deployment:serve"),

@@ -75,7 +75,7 @@ def status(access: Access) -> None:
         for line in filter(None, (newest.get("backups"), *problems)):
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
-        kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines")
+        kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
         for problem in (one for kind in kinds for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)

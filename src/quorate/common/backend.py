@@ -129,6 +129,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     protect_calls: str = "off"
     # Certificates and revocation lists that expire soon, and quotas that are nearly used.
     deadlines: list[str] = []
+    # The oldest ticket that waits in the PostgreSQL of an application.
+    tickets: list[str] = []
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

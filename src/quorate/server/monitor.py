@@ -152,6 +152,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."
     if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
         yield "QuorateSqlBlocked", "ticket", f"SQL transactions wait for one that has been open for {age_s:.0f} s."
+    if (age_s := numbers.get("oldest_ticket_ms", 0) / 1_000) > 60:
+        yield "QuorateTicketsWaiting", "ticket", f"A ticket in PostgreSQL has waited for {age_s:.0f} s."
     if overview.drill:
         yield "QuorateDrill", "info", f"{overview.drill} ends in {overview.numbers['drill_remaining_seconds']} s."
     if any(group.unapplied_count > _UNAPPLIED_COUNT_MAX for group in overview.groups):

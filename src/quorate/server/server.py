@@ -25,6 +25,7 @@ from quorate.server.node import Node
 from quorate.server.queue_census import QueueCensus
 from quorate.server.quota_shares import QuotaShares
 from quorate.server.quotas import QuotaGuard
+from quorate.server.ticket_status import describe_tickets
 from quorate.server.user_table import UserTable, users_of
 from quorate.services import Catalog
 from quorate.store import NodeInfo
@@ -92,6 +93,7 @@ class Server:
             self.users.table = UserTable(self.node, self.users)
             self._quotas = QuotaShares(self.node, QuotaGuard(self.node, self.users).shares)
             self.node.on_info.append(self._describe_calls)
+            self.node.on_info.append(lambda info: describe_tickets(self.node, info))
         self.node.on_info.append(self._describe_deadlines)
         if config.access.trail_key:
             self.users.trail = Trail(env, config.access.trail_key.encode())

@@ -29,7 +29,7 @@ from quorate.runtime import (
     separate_children,
     unblock_output,
 )
-from quorate.services import Client, attempts, backlog
+from quorate.services import Client, attempts, backlog, tickets
 from quorate.workers.app import App
 from quorate.workers.default_log import log_by_default
 from quorate.workers.freezes import BoardReader, BoardWriter, store_hangs
@@ -92,6 +92,8 @@ async def _describe(app: App, db: Client, options: WorkerOptions) -> Workload:
         return Workload("", {}, [], "only that process can read the embedded store")
     actors = [name for kind, name in app._select(options.only) if kind == "actor"]
     anchor = f"calls to actors ({', '.join(actors)}) go directly to a process, and cannot start one" if actors else ""
+    if options.is_scaling and await tickets.needs_sweeps(db):
+        anchor = "the ticket of a producer that has died cannot start one"
     login = {name: str(value) for name, value in connection.login.items() if value}
     return Workload(connection.cluster_url, login, await backlog.work_sources(db) if options.is_scaling else [], anchor)
 

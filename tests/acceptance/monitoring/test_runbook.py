@@ -16,16 +16,21 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import httpx
 import pytest
 import redis
+import sqlalchemy as sa
 
 import quorate.sql
 import quorate.sync
 from quorate.lab.processes.programs import program
 from quorate.runtime import free_address
+from quorate.services import tickets
 from quorate.services.workflows import Undo, step, workflow
+from quorate.sql.alchemy import connection_of, ticket_tables, use_tickets
+from tests.contract.postgresql.server import new_database
 
 pytestmark = [pytest.mark.soak, pytest.mark.real]
 
@@ -171,6 +176,35 @@ def dead_letter(site):
         yield
 
 
+TICKETS = """
+import quorate, sqlalchemy
+from quorate.sql.alchemy import use_tickets
+app = quorate.App({cluster!r}, password={password!r})
+engine = sqlalchemy.create_engine({rows!r})
+use_tickets(engine, app)
+"""
+
+
+def waiting_ticket(site):
+    with new_database() as url, site.connect() as db, mock.patch.object(tickets.registry, "sources", []):
+        rows = url.replace("postgresql:", "postgresql+psycopg:")
+        code = TICKETS.format(cluster=site.cluster.url, password=db._inner.executor._password, rows=rows)
+        (site.cluster.directory / "orders.py").write_text(code)
+        site.variables |= {"MODULE": "orders"}
+        engine = sa.create_engine(rows, poolclass=sa.NullPool)
+        use_tickets(engine, db)
+        ticket_tables(tables := sa.MetaData())
+        queue = db.queue("full", capacity=1)
+        queue.put(1)
+        with engine.begin() as sql:
+            tables.create_all(sql)
+            queue.put_in(connection_of(sql), 2)
+            sql.execute(sa.text("UPDATE quorate_tickets SET made_at = now() - interval '61 s'"))
+        yield "the oldest ticket.*QueueFull"
+        queue.worker()(lambda _job: None)
+        yield
+
+
 def paused_run(site):
     banks = {}
 
@@ -281,6 +315,7 @@ INCIDENTS = {
     "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
     "SqlBlocked": forgotten_transaction,
     "RunsPaused": paused_run,
+    "TicketsWaiting": waiting_ticket,
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),
     "Restarted": restarted,

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from django.db import InterfaceError, transaction
+from django.db import InterfaceError, OperationalError, transaction
 
 from quorate.django.tickets.outbox import run_on
 from quorate.kernel.errors import UsageError
@@ -18,17 +18,21 @@ from quorate.services import attempts, handler_calls, tickets
 
 log = logging.getLogger("quorate.workers")
 
-_LOCK: Final = "SELECT pg_advisory_xact_lock{}(hashtextextended('quorate ' || CAST(%s AS text), 0))"
+_LOCK: Final = "hashtextextended('quorate ' || CAST(%s AS text), 0)"
+_PROMISE_COMMIT: Final = f"SELECT pg_advisory_xact_lock_shared({_LOCK})"
+_AWAIT_COMMITS: Final = f"SELECT set_config('lock_timeout', '5s', true), pg_advisory_xact_lock({_LOCK})"
+_LOCK_TIMEOUT: Final = "55P03"
 _IN_ERROR: Final = 3  # a transaction status of libpq
 
 
 class DjangoRows:
     """See `HandlerRows`. Only the thread of the handler uses it."""
 
-    def __init__(self, source: tickets.TicketSource, wrapper: Any, *, is_required: bool) -> None:
+    def __init__(self, source: tickets.TicketSource, wrapper: Any, above: list[str], *, is_required: bool) -> None:
         self.source = source
         self.is_required = is_required
         self._wrapper = wrapper
+        self._above = above
         self._driver: Any = None
         self._block: Any = None
         self._hooks: list[Any] = []
@@ -39,6 +43,12 @@ class DjangoRows:
 
     def begin(self) -> None:
         """Open the transaction."""
+        for module in self._above:
+            try:
+                self.run(_AWAIT_COMMITS, module)
+            except OperationalError as error:
+                if tickets.sqlstate_of(error) != _LOCK_TIMEOUT:
+                    raise
         block = transaction.atomic(self._wrapper.alias)
         block.__enter__()
         self._block = block
@@ -51,8 +61,12 @@ class DjangoRows:
         return bool(wrapper.needs_rollback or self._driver.info.transaction_status == _IN_ERROR)
 
     def keep_open(self) -> None:
-        """Ignore `close_old_connections` in the decorators above the block, which think that it has committed."""
-        self._wrapper.close = lambda: None
+        """Handle the end of the block. The decorators above it think that it has committed."""
+        if self._above:
+            self._wrapper.check_constraints()
+        for module in self._above:
+            self.run(_PROMISE_COMMIT, module)
+        self._wrapper.close = lambda: None  # for `close_old_connections`
 
     def prepare(self) -> None:
         """Refuse a transaction in which a statement has failed after the block."""
@@ -116,7 +130,7 @@ def block_on_postgresql(source: tickets.TicketSource, block: Any, above: list[st
     elif is_in_transaction(wrapper):
         reason = "another transaction is open; put exactly_once around it"
     else:
-        return _first_block(duty, DjangoRows(source, wrapper, is_required=is_required), above)
+        return _first_block(duty, DjangoRows(source, wrapper, above, is_required=is_required))
     if is_required:
         raise UsageError(f"exactly_once cannot commit the database {wrapper.alias!r} with this handler: {reason}")
     tickets.warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {reason}")
@@ -124,20 +138,14 @@ def block_on_postgresql(source: tickets.TicketSource, block: Any, above: list[st
 
 
 @contextlib.contextmanager
-def _first_block(duty: tickets.Duty, rows: DjangoRows, above: list[str]) -> Iterator[None]:
-    for module in above:
-        rows.run(_LOCK.format(""), module)
+def _first_block(duty: tickets.Duty, rows: DjangoRows) -> Iterator[None]:
     try:
         duty.begin(rows)
         yield
         if rows.is_broken:  # as after `set_rollback(True)`
             duty.abort()
             return
-        if above:
-            rows._wrapper.check_constraints()  # where Django would, so that the decorators see the error
-        for module in above:
-            rows.run(_LOCK.format("_shared"), module)
         rows.keep_open()
-    except BaseException:
-        duty.abort()
+    except BaseException as error:
+        duty.abort(error)
         raise

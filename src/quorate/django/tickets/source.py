@@ -20,7 +20,7 @@ from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.kernel.errors import UsageError
 from quorate.services import running_loop, tickets
 
-_PROBE_S: Final = 5.0
+_PROBE_S: Final = 1.0
 _TEST_WAIT_S: Final = 10.0
 
 
@@ -66,11 +66,10 @@ class DjangoSource(tickets.TicketSource):
         if self.is_postgresql:
             watch_blocks(blocks)
 
-    async def has_tables(self, link: tickets.SourceLink) -> bool:
+    @property
+    def is_off_limits(self) -> bool:
         """See `TicketSource`."""
-        if _is_testing() and not (self.is_postgresql and _is_for_tests(connections.settings[self.alias])):
-            return False
-        return await super().has_tables(link)
+        return _is_testing() and not (self.is_postgresql and _is_for_tests(connections.settings[self.alias]))
 
     async def queue_name(self, backend: str, name: str) -> str:
         """See `TicketSource`."""
@@ -85,13 +84,18 @@ class DjangoSource(tickets.TicketSource):
         """Return whether a connection can write tickets. A process that was started before `migrate` notices it."""
         if not self.is_postgresql:
             return False
+        duty = tickets.current_duty()
+        if duty is not None and duty.ticket_source is self:
+            return True
         name = wrapper.settings_dict["NAME"]
         is_enabled, until = self._probes.get(name, (False, -math.inf))
         if time.monotonic() >= until:
             [[has_tables, is_writable]] = run_on(wrapper, tickets.statements.PROBE)
             is_enabled = has_tables and is_writable
-            self._probes[name] = (is_enabled, math.inf if is_enabled else time.monotonic() + _PROBE_S)
-            if is_writable and not has_tables:
+            if is_enabled:
+                self._probes[name] = (True, math.inf)
+            elif is_writable:  # a replica is asked each time, because it may be promoted
+                self._probes[name] = (False, time.monotonic() + _PROBE_S)
                 tickets.warn_once(
                     f"{self.title} has no tables for tickets, so a crash can lose a task, or write the rows of an "
                     f"atomic one twice; run `manage.py migrate --database {self.alias}`"

@@ -134,6 +134,7 @@ NODE: Final = {
     "bad_signatures_total": "Messages with an invalid signature.",
     "sql_open_transactions": "SQL transactions with locks, or older than 0.25 s, in databases that this node leads.",
     "sql_waiting_transactions": "SQL transactions that wait for a lock.",
+    "oldest_ticket_seconds": "Age of the oldest ticket in an application's PostgreSQL that the cluster has not taken.",
     "sql_oldest_blocker_seconds": "Age of the oldest SQL transaction that another one waits for.",
     "sql_wait_seconds_total": "Time for which SQL transactions have waited for locks, sampled every 200 ms.",
     "sql_deadlocks_total": "SQL transactions that have failed with a deadlock.",

@@ -2,7 +2,8 @@
 
 calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
 sources, binding            a database with tickets, as an adapter presents it, and the cluster that it belongs to
-offers, relay, receipts     from the table to the cluster, and the removal of old rows
+relay, visits, offers       from the table to the cluster
+    receipts                    their removal
 gate, jobs, evidence        what a worker checks before a job or a step
 duties                      the transaction of a handler
 """
@@ -14,7 +15,8 @@ from quorate.kernel import maybe_defer_imports
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets import statements
     from quorate.services.tickets.calls import NewTicket, PutCall
-    from quorate.services.tickets.duties import Duty, current_duty, warn_once
+    from quorate.services.tickets.duties import Duty, current_duty, sqlstate_of, warn_once
+    from quorate.services.tickets.gate import needs_sweeps
     from quorate.services.tickets.sources import (
         Outbox,
         Rows,
@@ -39,9 +41,11 @@ __all__ = [
     "ThreadLink",
     "TicketSource",
     "current_duty",
+    "needs_sweeps",
     "outbox_of",
     "registry",
     "source_named",
+    "sqlstate_of",
     "statements",
     "summarize",
     "warn_once",

@@ -27,9 +27,13 @@ class SourceBinding(NamedTuple):
     source_id: str
     stored: TicketHome
     actual: TicketHome
+    # False for a replica, which may lack the latest tickets.
+    is_writable: bool
 
     def refusal(self, source: TicketSource) -> str:
         """Return why the tickets must not be used; empty if they may."""
+        if not self.is_writable:
+            return f"{source.title} is read-only"
         if self.stored == self.actual:
             return ""
         return (
@@ -50,10 +54,13 @@ async def cluster_id_of(db: Database) -> str:
 
 async def read_binding(source: TicketSource, link: SourceLink, db: Database) -> SourceBinding | None:
     """Return the binding of a database; None if it has no tickets."""
-    if not await source.has_tables(link):
+    if source.is_off_limits:
+        return None
+    [[has_tables, is_writable]] = await link.fetch(statements.PROBE if source.is_postgresql else statements.PROBE_MOVED)
+    if not has_tables:
         return None
     rows = await link.fetch(statements.READ_BINDING)
-    if not rows and source.is_postgresql:
+    if not rows and is_writable and source.is_postgresql:
         await link.fetch(statements.CREATE_BINDING)
         rows = await link.fetch(statements.READ_BINDING)
     if not rows:
@@ -62,13 +69,13 @@ async def read_binding(source: TicketSource, link: SourceLink, db: Database) -> 
     stored = TicketHome(cluster, name, database)
     if source.is_postgresql:
         [[database]] = await link.fetch(statements.READ_DATABASE)
-    return SourceBinding(source_id, stored, TicketHome(await cluster_id_of(db), source.name, database))
+    return SourceBinding(source_id, stored, TicketHome(await cluster_id_of(db), source.name, database), is_writable)
 
 
 async def bind(source: TicketSource, link: SourceLink, db: Database, *, adopts: bool = False) -> SourceBinding | None:
     """Like `read_binding`, but first store the home of a database that has none, or that is adopted."""
     found = await read_binding(source, link, db)
-    if found is None or found.stored == found.actual:
+    if found is None or not found.is_writable or found.stored == found.actual:
         return found
     if found.stored.cluster:
         if not (adopts or source.may_adopt(found.stored.name)):

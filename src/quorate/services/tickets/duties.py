@@ -22,6 +22,8 @@ from quorate.services.tickets.calls import ReceiptOwner
 from quorate.services.tickets.sources import Rows, SourceError, TicketSource, log
 
 _READ_ONLY: Final = "25006"
+# A serialization failure, and a deadlock.
+_CONFLICTS: Final = ("40001", "40P01")
 _CANNOT_JOIN: Final = (
     "the `tx` of a job, step or event cannot commit with rows in PostgreSQL; pass the connection to put_in and its "
     "relatives, and keep other state in a table"
@@ -72,9 +74,9 @@ def warn_once(text: str) -> None:
     log.warning("%s", text)
 
 
-def _is_read_only(error: Exception) -> bool:
-    cause = error.__cause__
-    return _READ_ONLY in (getattr(cause, "sqlstate", None), getattr(cause, "pgcode", None))
+def sqlstate_of(error: BaseException) -> str | None:
+    """Return the code of the driver's error that Django or SQLAlchemy has wrapped."""
+    return getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None)
 
 
 @dataclass(kw_only=True, slots=True)
@@ -101,7 +103,7 @@ class Duty:
     # The database that has the receipt, and the result in it.
     receipt_source: TicketSource | None = None
     result: bytes = b""
-    # Whether the attempt has failed because PostgreSQL has, so that it should not count.
+    # Whether the attempt has failed for an outage or a conflict in PostgreSQL, so that it should not count.
     is_interrupted: bool = False
 
     def begin(self, rows: HandlerRows) -> None:
@@ -118,12 +120,14 @@ class Duty:
         rows.begin()
         rows.run(statements.NAME_TRANSACTION.format(name))
 
-    def abort(self) -> None:
+    def abort(self, cause: BaseException | None = None) -> None:
         """Undo the transaction. The cause may be that another attempt has committed, so look for its receipt."""
         rows = self.rows
         if rows is None:
             return
         self.rows = None
+        if cause is not None and sqlstate_of(cause) in _CONFLICTS:
+            self.is_interrupted = True
         try:
             with contextlib.closing(rows):
                 rows.rollback()
@@ -136,8 +140,8 @@ class Duty:
         try:
             if self.receipt_source is None:
                 return self._commit(handler())
-        except (Exception, AlreadyDone):
-            self.abort()
+        except (Exception, AlreadyDone) as error:
+            self.abort(error)
             if self.receipt_source is None:
                 raise
         finally:
@@ -153,7 +157,7 @@ class Duty:
             return await self.rows.call(functools.partial(self._commit, result))
         except BaseException as error:
             if self.rows is not None and not isinstance(error, GeneratorExit):
-                await self.rows.call(self.abort)
+                await self.rows.call(functools.partial(self.abort, error))
             elif not isinstance(error, AlreadyDone):
                 raise
             if self.receipt_source is None or not isinstance(error, Exception | AlreadyDone):
@@ -205,7 +209,7 @@ class Duty:
         try:
             is_inserted = self._insert_receipt(rows, result)
         except Exception as error:
-            if not _is_read_only(error):
+            if sqlstate_of(error) != _READ_ONLY:
                 raise
             rows.commit()  # the handler has declared that it writes nothing, so this only runs its hooks
             return

@@ -84,6 +84,14 @@ class RunEvidence:
             "ones; restart the run from the first lost step, cancel it without undo, or resume it with skip"
         )
 
+    async def has_receipt(self, key: str) -> bool:
+        """Return whether any database has a receipt."""
+
+        async def look() -> bool:
+            return any([await gate.look_up(key) for gate in await self.gates.in_postgresql()])
+
+        return await self.patiently(look)
+
     async def add(self, tx: Transaction, duty: Duty, title: str) -> None:
         """Name the receipt of a step, in place of the rows that it has seen."""
         assert duty.receipt_source is not None, "the step has committed"

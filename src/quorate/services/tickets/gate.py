@@ -13,7 +13,7 @@ from quorate.services.tickets.sources import Rows, SourceError, TicketSource, lo
 
 _WAKE_S: Final = 2.0
 # How often a process repeats one piece of work without counting the attempt. The handler itself may be the cause.
-_EXCUSE_COUNT_MAX: Final = 10
+_EXCUSE_COUNT_MAX: Final = 25
 _EXCUSED_KEY_COUNT_MAX: Final = 10_000
 
 
@@ -78,6 +78,7 @@ class TicketGates:
     def __init__(self, db: Database) -> None:
         self._db = db
         self._gates: dict[TicketSource, SourceGate] = {}
+        self._found: dict[str, SourceGate] = {}
         self._excuse_counts: Counter[str] = Counter()
         self._problem = ""
         self._task: asyncio.Task[None] | None = None
@@ -95,13 +96,11 @@ class TicketGates:
 
     async def find(self, source_id: str) -> SourceGate | None:
         """Return the gate of a database, or None if this process does not have it. Raise SourceError if in doubt."""
-        for gate in self._gates.values():
-            if gate.known is not None and gate.known.source_id == source_id:
-                binding = await gate.binding()
-                if binding is not None and binding.source_id == source_id and not binding.refusal(gate.source):
-                    return gate
-                break
-        doubt = None
+        gate = self._found.get(source_id)
+        if gate is not None and (binding := await gate.binding()) and not binding.refusal(gate.source):
+            return gate
+        # A database that it has found before may be in the middle of a restore.
+        doubt = None if gate is None else SourceError(f"{gate.source.title} has lost its tables for tickets")
         for gate in map(self.gate_of, registry.sources):
             try:
                 binding = await gate.binding(0)
@@ -110,11 +109,17 @@ class TicketGates:
                 continue
             if binding is not None and binding.source_id == source_id:
                 if not (refusal := binding.refusal(gate.source)):
+                    self._found[source_id] = gate
                     return gate
                 doubt = SourceError(refusal)
         if doubt is not None:
             raise doubt
         return None
+
+    async def in_postgresql(self) -> list[SourceGate]:
+        """Return the gates of the databases in PostgreSQL that have tickets. Raise SourceError if one is down."""
+        gates = [self.gate_of(source) for source in registry.sources if source.is_postgresql]
+        return [gate for gate in gates if await gate.binding() is not None]
 
     def note_problem(self, error: Exception) -> None:
         """Log why work waits, unless that is the last reason."""
@@ -156,3 +161,12 @@ def gates_of(db: Database) -> TicketGates | None:
     gates: TicketGates = db.extensions[name]
     gates.keep_sweeping()
     return gates
+
+
+async def needs_sweeps(db: Database) -> bool:
+    """Return whether the process may have a database in which tickets appear."""
+    gates = gates_of(db)
+    try:
+        return gates is not None and bool(await gates.in_postgresql())
+    except SourceError:
+        return True

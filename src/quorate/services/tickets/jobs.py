@@ -108,6 +108,8 @@ class JobTicket:
             async with db.transaction() as tx:
                 tx.execute("QUORATE.QABORT", self._queue.key, "ID", self._job_id)
                 tx.delete(self._mark)
+                orphan = marks.orphan_key(messages.parts_prefix(self._queue.key), self._job_id)
+                tx.put(orphan, b"1", ttl=marks.RELEASED_KEEP_S)
             return False
         if ticket_state in (TicketState.FAILED, TicketState.ENDED):  # a dead letter is retried
             await db.put(self._mark, marks.OFFERED)

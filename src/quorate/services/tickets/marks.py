@@ -11,6 +11,8 @@ from quorate.services.tickets.calls import ID_LENGTH
 
 OFFERED: Final = b"offered"
 """The job was put. This mark does not expire."""
+JOINED: Final = b"joined "
+"""Like OFFERED, but the job whose id follows had its key. If that loses its ticket, this one is offered again."""
 COMMITTED: Final = b"committed"
 """The job was acknowledged after its receipt. If the ticket has none, PostgreSQL has lost it."""
 RELEASED: Final = b"released"
@@ -25,6 +27,11 @@ _LABEL_FORMAT: Final = "t"
 def mark_key(prefix: bytes, ticket_id: str) -> bytes:
     """Return the key of a mark. With the prefix of its queue or stream, it shares their Raft group and permissions."""
     return b"%bticket:%b" % (prefix, ticket_id.encode())
+
+
+def orphan_key(prefix: bytes, job_id: int) -> bytes:
+    """Return the key that says that a job was cancelled, because PostgreSQL has lost its ticket."""
+    return b"%borphan:%d" % (prefix, job_id)
 
 
 class TicketLabel(NamedTuple):

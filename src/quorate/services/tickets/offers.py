@@ -4,6 +4,7 @@ A call and its mark are one transaction, which has read the mark. So any process
 anywhere.
 """
 
+import contextlib
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.common import queue_messages as messages
-from quorate.kernel.errors import Refused
+from quorate.kernel.errors import Conflict, Refused
 from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
@@ -25,6 +26,8 @@ from quorate.services.values import PAYLOAD_BYTES_MAX
 from quorate.services.workflows.history import Event
 from quorate.services.workflows.records import Records, Start
 from quorate.services.workflows.runs import INBOX_COUNT_MAX
+
+_ATTEMPT_COUNT_MAX: Final = 3
 
 
 @dataclass(slots=True)
@@ -52,8 +55,8 @@ class TicketFate(NamedTuple):
 DONE: Final = TicketFate(None)
 OFFERED: Final = TicketFate(TicketState.OFFERED)
 ENDED: Final = TicketFate(TicketState.ENDED)
-# It must be offered, but its payload has not been read. Only the offer of one ticket does that, to limit its size.
-UNREAD: Final = TicketFate(TicketState.NEW)
+# It needs an offer of its own. For example, only such an offer reads a large payload.
+ALONE: Final = TicketFate(TicketState.NEW)
 
 
 def _release(tx: Transaction, key: bytes) -> None:
@@ -77,7 +80,16 @@ class Offer:
 
     async def make(self) -> dict[str, TicketFate]:
         """Return the fates of the tickets by their ids. Raise the error with which the cluster refuses any of them."""
-        return await self._db.run(self._fill)
+        for _ in range(_ATTEMPT_COUNT_MAX):
+            tx = self._db.transaction()
+            with contextlib.suppress(Conflict):
+                fates = await self._fill(tx)
+                if tx._commands:  # most checks only read
+                    await tx.commit()
+                return fates
+        if len(self._tickets) > 1:  # their jobs keep finishing meanwhile
+            return {one.id: ALONE for one in self._tickets}
+        return await self._db.run(self._fill)  # which takes turns with the other writers
 
     async def _fill(self, tx: Transaction) -> dict[str, TicketFate]:
         first = self._tickets[0]
@@ -100,7 +112,7 @@ class Offer:
 
     async def _fill_with_commands(self, tx: Transaction, prefix: bytes) -> dict[str, TicketFate]:
         if not self._may_offer(self._tickets):
-            return {one.id: UNREAD for one in self._tickets}
+            return {one.id: ALONE for one in self._tickets}
         keys = [marks.mark_key(prefix, one.id) for one in self._tickets]
         for ticket, key, mark in zip(self._tickets, keys, await tx.get_many(keys), strict=True):
             assert isinstance(ticket.call, CommandCall), "the tickets are of one kind"
@@ -140,6 +152,9 @@ class Offer:
         for ticket, mark in zip(self._tickets, found, strict=True):
             if mark == marks.OFFERED:
                 offered.append(ticket)
+            elif mark is not None and mark.startswith(marks.JOINED):
+                is_orphan = await tx.get(marks.orphan_key(prefix, int(mark.removeprefix(marks.JOINED))))
+                (missing if is_orphan else offered).append(ticket)
             elif mark == marks.RELEASED:
                 fates[ticket.id] = ENDED
             elif ticket.has_receipt:
@@ -153,7 +168,7 @@ class Offer:
         lost = await self._without_receipts(committed)
         needed = sorted(missing + lost, key=lambda one: one.number)
         if not self._may_offer(needed):
-            return fates | {one.id: UNREAD for one in needed}
+            return fates | {one.id: ALONE for one in needed}
         await self._forget_jobs(tx, queue, lost)
         return fates | await self._put_jobs(tx, queue, needed)
 
@@ -165,12 +180,12 @@ class Offer:
         lost_ids = {ticket_id for _, ticket_id, *_, has_receipt in rows if not has_receipt}
         return [one for one in tickets if one.id in lost_ids]
 
-    async def _jobs_of(self, queue: Queue, tickets: list[OpenTicket]) -> dict[str, int]:
+    async def _jobs_of(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, int]:
         """Return the ids of the unfinished jobs and dead letters that have the keys of some tickets."""
         if not tickets:
             return {}
         prefix = messages.parts_prefix(queue.key)
-        found = await self._db.get_many([prefix + b"key:" + _key_of(one) for one in tickets])
+        found = await tx.get_many([prefix + b"key:" + _key_of(one) for one in tickets])
         job_ids = [int.from_bytes(one or b"") for one in found]
         keys = [messages.job_key(queue.key, one) for one in job_ids]
         versions = await self._db.executor.read([b"QUORATE.VERSIONS", *keys], "linearizable")
@@ -178,7 +193,7 @@ class Offer:
 
     async def _check_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, TicketFate]:
         """Release the tickets whose jobs have failed or are gone."""
-        job_ids = await self._jobs_of(queue, tickets)
+        job_ids = await self._jobs_of(tx, queue, tickets)
         has_dead_letters = bool(job_ids) and (await queue.counts()).failed > 0
         fates = {}
         for ticket in tickets:
@@ -195,7 +210,7 @@ class Offer:
     async def _forget_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> None:
         """Remove what would keep finished jobs from running again."""
         prefix = messages.parts_prefix(queue.key)
-        later_jobs = await self._jobs_of(queue, tickets)
+        later_jobs = await self._jobs_of(tx, queue, tickets)
         for ticket in tickets:
             assert isinstance(ticket.call, PutCall), "the tickets are of one kind"
             if ticket.id not in later_jobs:
@@ -207,6 +222,7 @@ class Offer:
         fates = {}
         jobs = []
         new_marks: list[bytes] = []
+        earlier_jobs = await self._jobs_of(tx, queue, [one for one in tickets if one.line])
         for ticket in tickets:
             call = ticket.call
             assert isinstance(call, PutCall), "the tickets are of one kind"
@@ -220,7 +236,10 @@ class Offer:
                 fates[ticket.id] = ENDED
             else:
                 label = marks.TicketLabel(self._source_id, ticket.id, call.traceparent.decode()).encode()
-                new_marks += [key, marks.OFFERED]
+                mark = marks.OFFERED
+                if ticket.id in earlier_jobs:
+                    mark = b"%b%d" % (marks.JOINED, earlier_jobs[ticket.id])
+                new_marks += [key, mark]
                 fates[ticket.id] = OFFERED
             delay_ms = max(0, call.delay_ms - int(ticket.age_s * 1000))
             job = messages.NewJob(payload, delay_ms, _key_of(ticket), call.turn, call.priority, label)

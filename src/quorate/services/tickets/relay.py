@@ -87,7 +87,7 @@ class TicketRelay:
     async def _run(self) -> None:
         sweep_at = self._loop.time()
         try:
-            while self._waiting_ids or self._problem or self._loop.time() < self._idle_at:
+            while self._waiting_ids or self._loop.time() < self._idle_at:
                 self._woken.clear()
                 try:
                     await self._check_binding()
@@ -115,12 +115,16 @@ class TicketRelay:
         if self._loop.time() < self._bind_at:
             return
         binding = await bind(self._source, self._link, self.db)
-        if binding is None:
+        wait_s: float = GRACE_S
+        if binding is None or not binding.is_writable:
+            binding = None
             await self._link.close()
+            if not self._source.is_postgresql:  # tickets get there only while the workers are stopped
+                wait_s = math.inf
         elif binding != self._binding and (refusal := binding.refusal(self._source)):
             log.error("%s", refusal)
         self._binding = binding
-        self._bind_at = self._loop.time() + GRACE_S
+        self._bind_at = self._loop.time() + wait_s
 
     @property
     def _is_bound(self) -> bool:
@@ -171,9 +175,9 @@ class TicketRelay:
         rows = await self._link.fetch(statements.READ_OLDEST)
         with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
             if rows and (rows[0][1] > 2 * GRACE_S or not self._is_bound):
-                ticket_id, age_s, error = rows[0]
-                made_at = self.db.executor.env.clock.wall_ns() / 1e9 - age_s
-                report = TicketReport(ticket_id, made_at, binding.refusal(self._source) or error)
+                ticket_id, age_s = rows[0]
+                made_ms = self.db.executor.env.clock.wall_ns() // 1_000_000 - round(age_s * 1000)
+                report = TicketReport(ticket_id, made_ms, is_refused=not self._is_bound)
                 await self.db.put(key, msgspec.json.encode(report), ttl=_REPORT_KEEP_S)
             elif await self.db.get(key) is not None:
                 await self.db.delete(key)

@@ -83,11 +83,10 @@ class TicketSource(abc.ABC):
         del former_name
         return False
 
-    async def has_tables(self, link: SourceLink) -> bool:
-        """Return whether the tables exist and can be written."""
-        if not self.is_postgresql:
-            return bool(await link.fetch(statements.PROBE_MOVED))
-        return all((await link.fetch(statements.PROBE))[0])
+    @property
+    def is_off_limits(self) -> bool:
+        """Whether its tickets must be left alone, as those of a real database during tests."""
+        return False
 
     async def queue_name(self, backend: str, name: str) -> str:
         """Return the full name of a queue of Django's tasks."""

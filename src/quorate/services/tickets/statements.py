@@ -44,11 +44,12 @@ READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
 
 # For the binding.
 
-PROBE_MOVED: Final = "SELECT 1 FROM sqlite_master WHERE name = 'quorate_binding'"
+PROBE_MOVED: Final = "SELECT count(*) > 0, true FROM sqlite_master WHERE name = 'quorate_binding'"
 READ_BINDING: Final = "SELECT source, cluster, name, database FROM quorate_binding"
 READ_DATABASE: Final = "SELECT CAST(current_database() AS text)"
+# It fails while pg_restore has not added the primary key, and so does not collide with the restored row.
 CREATE_BINDING: Final = """INSERT INTO quorate_binding (id, source, cluster, name, database)
-    VALUES (1, substr(md5(CAST(random() AS text)), 1, 6), '', '', '') ON CONFLICT DO NOTHING"""
+    VALUES (1, substr(md5(CAST(random() AS text)), 1, 6), '', '', '') ON CONFLICT (id) DO NOTHING"""
 BIND: Final = "UPDATE quorate_binding SET cluster = %s, name = %s, database = %s WHERE cluster = %s"
 MAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_NOW} WHERE state IN ('new', 'offered')"
 
@@ -68,7 +69,7 @@ CHANGE: Final = (
 )
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
     WHERE number = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
-READ_OLDEST: Final = f"SELECT id, {_AGE}, error FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
+READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 TAKE_RECEIPTS: Final = f"""UPDATE quorate_receipts SET due_at = {_LATER} WHERE key = ANY (ARRAY(
     SELECT key FROM quorate_receipts WHERE due_at <= {_NOW} ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))
     RETURNING key, owner, (SELECT true FROM quorate_tickets WHERE id = quorate_receipts.key)"""

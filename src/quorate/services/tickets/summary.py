@@ -20,7 +20,7 @@ async def _summarize(source: TicketSource, db: Database, write: Callable[[str], 
     try:
         binding = await (bind(source, link, db, adopts=True) if adopts else read_binding(source, link, db))
         if binding is None:
-            raise SourceError(f"{source.title} has no tables for tickets, or is read-only; run its migrations")
+            raise SourceError(f"{source.title} has no tables for tickets; run its migrations")
         write(f"{source.title}: {binding.stored if binding.stored.cluster else 'not used yet'}")
         for state, count, age_s in await link.fetch(statements.COUNT_STATES):
             write(f"{count:,} {state}, the oldest made {age_s:,.0f} s ago")

@@ -12,7 +12,7 @@ from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageErr
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import CommandCall, PutCall, decode_call
-from quorate.services.tickets.offers import DONE, OFFERED, UNREAD, Offer, OpenTicket, TicketFate
+from quorate.services.tickets.offers import ALONE, DONE, OFFERED, Offer, OpenTicket, TicketFate
 from quorate.services.tickets.sources import Rows, SourceLink, TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, TicketState
 
@@ -138,10 +138,10 @@ class TicketVisit:
                 log.warning("the ticket %s of %s waits: %s", tickets[0].id, self._source.title, refusal)
                 self._hold(tickets[0], refusal)
                 return refusal
-            fates = {one.id: UNREAD for one in tickets}
+            fates = {one.id: ALONE for one in tickets}
         last_refusal = None
         for ticket in tickets:
-            if fates[ticket.id] != UNREAD:
+            if fates[ticket.id] != ALONE:
                 self._note(ticket, fates[ticket.id])
             elif isinstance(last_refusal, QueueFull):
                 self._hold(ticket, last_refusal)

@@ -261,7 +261,7 @@ class Activation:
         has_stopped, pending = self._job.attempt == 1, self._interpreter.pending
         calls = [former.pop() for _ in former[: _RESUMED_COUNT_MAX if has_stopped else 1]]
         calls = [one for one in calls if one.is_running and one not in self._attempts and one.path in pending]
-        if calls and has_stopped:
+        if calls and (has_stopped or await self._receipts.has_committed(calls[0])):
             self._touch(tx := self._transaction())
             for call in calls:
                 self._defer(tx, call._event("delayed", error=STOPPED, delay_s=0.0))
@@ -585,11 +585,7 @@ class Activation:
                 running.pulse.inherited = await self._read(b"HGET", self._progress, call.path.encode())
             running.has_begun = True
             running.pulse.attempt.hang_key, running.pulse.attempt.held = self._hang_key(call), self._job.held
-            run, path = self._info.address, call.path
-            if self._interpreter.workflow._runs_sent_steps and self._info.parent:
-                run, path = self._info.parent
-                path = "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
-            return await self._receipts.run_attempt(run, path, call, running.tx, running.pulse)
+            return await self._receipts.run_attempt(call, running.tx, running.pulse)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))

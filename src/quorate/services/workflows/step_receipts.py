@@ -16,11 +16,20 @@ from quorate.services.workflows.records import STEPS_PREFIX, Records, key_of
 from quorate.services.workflows.steps import run_attempt
 
 
+def _origin_of(info: RunInfo, path: str) -> tuple[Address, str]:
+    """Return the run and the path of a step. One that was sent to other workers belongs to the run that has sent it."""
+    if not (info.parent and info.address.workflow.startswith(STEPS_PREFIX)):
+        return info.address, path
+    run, path = info.parent
+    return run, "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
+
+
+def _receipt_of(run: Address, path: str) -> str:
+    return duties.receipt_key("step", key_of(run, path).encode())
+
+
 def _progress_of(db: Database, info: RunInfo) -> bytes:
-    """Return the key with the evidence. A step that was sent to other workers has that of the run that has sent it."""
-    run = info.address
-    if info.parent and run.workflow.startswith(STEPS_PREFIX):
-        run = info.parent[0]
+    run, _ = _origin_of(info, "")
     return Records(db, run.workflow).key(run.id, "progress")
 
 
@@ -51,9 +60,16 @@ class StepReceipts:
         if self._evidence is not None:
             await self._evidence.check()
 
-    async def run_attempt(self, run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
+    async def has_committed(self, call: Call[Any]) -> bool:
+        """Return whether a step that has lost its worker has committed. Then it must not fail for lack of attempts."""
+        if self._evidence is None:
+            return False
+        return await self._evidence.has_receipt(_receipt_of(*_origin_of(self._info, call.path)))
+
+    async def run_attempt(self, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
         """Run the current attempt of a call, and return its outcome."""
         evidence = self._evidence
+        run, path = _origin_of(self._info, call.path)
         if evidence is None:
             return await run_attempt(run, path, call, tx, pulse, self._db)
         not_counted = call._event("delayed", error=STOPPED, delay_s=0.0)
@@ -90,7 +106,7 @@ class StepReceipts:
             return tx._is_left or self._held.remaining <= 0 or pulse.attempt.loop.time() >= pulse.attempt.ends_at
 
         return duties.Duty(
-            key=duties.receipt_key("step", key_of(run, path).encode()),
+            key=_receipt_of(run, path),
             owner=RunOwner(run.workflow, run.id, run.token, 0 if is_sent else self._generation),
             is_over=is_over,
             has_used_tx=lambda: not tx.is_empty,

@@ -1,0 +1,32 @@
+"""The command that shows or adopts the tickets of an application that uses SQLAlchemy."""
+
+from typing import Annotated
+
+import typer
+
+from quorate.cli.output import echo
+
+
+def tickets(
+    target: Annotated[str, typer.Argument(metavar="MODULE", help="The module that calls use_tickets.")],
+    adopt: Annotated[
+        bool, typer.Option("--adopt", help="Bind the databases to this cluster. Their open tickets run.")
+    ] = False,
+) -> None:
+    """Show the tickets in the PostgreSQL of an application. With Django, use `manage.py quorate_tickets`."""
+    import importlib
+    import os
+    import sys
+
+    from quorate.kernel.errors import UsageError
+    from quorate.services.tickets import registry, summarize
+
+    sys.path.insert(0, os.getcwd())
+    try:
+        importlib.import_module(target.partition(":")[0])
+    except (ImportError, ValueError, TypeError) as cause:
+        raise UsageError(f"{target!r} cannot be imported: {cause}") from cause
+    if not registry.sources:
+        raise UsageError(f"{target!r} does not call use_tickets() when it is imported")
+    for source in registry.sources:
+        summarize(source, echo, adopts=adopt)

@@ -1,0 +1,242 @@
+"""SQLAlchemy on a real PostgreSQL, with each driver."""
+
+import asyncio
+import contextlib
+import threading
+
+import psycopg
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
+
+import quorate
+import quorate.sync
+from quorate.services import JobFailed, tickets
+from quorate.services.tickets import statements
+from quorate.sql.alchemy import connection_of, exactly_once, on_commit, ticket_tables, use_tickets
+from tests.contract.postgresql.server import new_database
+from tests.contract.test_django import wait_until
+from tests.searches import sized
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+TABLES = sa.MetaData()
+NOTES = sa.Table("notes", TABLES, sa.Column("text", sa.Text))
+ticket_tables(TABLES)
+
+
+def note(text):
+    return NOTES.insert().values(text=text)
+
+
+def column(url, statement="SELECT text FROM notes ORDER BY text"):
+    with psycopg.connect(url) as sql:
+        return [row[0] for row in sql.execute(statement)]
+
+
+def engine_for(url, driver="psycopg", create=sa.create_engine):
+    return create(url.replace("postgresql:", f"postgresql+{driver}:"), pool_size=2, max_overflow=0)
+
+
+@pytest.fixture
+def url(monkeypatch):
+    monkeypatch.setattr(tickets.registry, "sources", [])
+    with new_database() as url:
+        engine = engine_for(url)
+        TABLES.create_all(engine)
+        engine.dispose()
+        yield url
+
+
+@pytest.fixture
+def failing_after_commits(monkeypatch):
+    wait_for = tickets.Duty.wait_for
+    seen = set()
+
+    async def fail_once(duty, handler):
+        result = await wait_for(duty, handler)
+        if duty.key not in seen:
+            seen.add(duty.key)
+            raise ConnectionError("after the commit")
+        return result
+
+    monkeypatch.setattr(tickets.Duty, "wait_for", fail_once)
+
+
+@contextlib.contextmanager
+def opened(url, driver="psycopg"):
+    engine = engine_for(url, driver)
+    with contextlib.ExitStack() as stack:
+        stack.callback(engine.dispose)
+        db = stack.enter_context(quorate.sync.open(":memory:"))
+        use_tickets(engine, db)
+        yield engine, db.queue("q", backoff=(0.01, 0.01), keep_results=60)
+
+
+def produce(session, queue):
+    queue.put_in(connection_of(session), "rolled back", key="a")
+    session.rollback()
+    queue.put_in(connection_of(session), "first", key="first")
+    with contextlib.suppress(sa.exc.DBAPIError), session.begin_nested():
+        queue.put_in(connection_of(session), "inserted", key="b")
+        session.execute(sa.text("SELECT 1 / 0"))
+    with contextlib.suppress(KeyError), session.begin_nested():
+        queue.put_in(connection_of(session), "not inserted", key="c")
+        raise KeyError
+    session.commit()
+
+
+def consume(session, queue, job):
+    session.execute(note(job.payload))
+    if job.payload == "first":
+        queue.put_in(connection_of(session), "second", key="second")
+    session.commit()
+    session.execute(note("rolled back"))
+    session.rollback()
+    if job.attempt == 1:
+        raise KeyError("after the commit of the session")
+    return job.attempt
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.usefixtures("failing_after_commits")
+def test_a_plain_handler_writes_once(url, driver):
+    with opened(url, driver) as (engine, queue):
+        sessions = sessionmaker(engine)
+
+        @queue.worker()
+        @exactly_once(sessions)
+        def handle(job):
+            with sessions() as session:
+                return consume(session, queue, job)
+
+        with sessions() as session:
+            produce(session, queue)
+        with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as alone:
+            queue.put_in(connection_of(alone), "third", key="third")
+
+        assert [queue.result(queue.id_of(key), timeout=60) for key in ("first", "second", "third")] == [2, 2, 2]
+        assert list(map(queue.id_of, "abc")) == [None] * 3
+    assert column(url) == ["first", "second", "third"]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+@pytest.mark.usefixtures("failing_after_commits")
+def test_an_asynchronous_handler_writes_once(url, driver, tmp_path):
+    engine = engine_for(url, driver, create_async_engine)
+    sessions = async_sessionmaker(engine)
+    app = quorate.App(directory=tmp_path)
+    use_tickets(engine, app)
+    queue = app.queue("q", backoff=(0.01, 0.01), keep_results=60)
+
+    @queue.worker()
+    @exactly_once(sessions)
+    async def handle(job):
+        async with sessions() as session:
+            return await session.run_sync(consume, queue, job)
+
+    async def main():
+        async with app.work(), sessions() as session:
+            await session.run_sync(produce, queue)
+            for number in range(6):
+                queue.put_in(await connection_of(session), "more", key=str(number))
+            await session.commit()
+            for key in ("first", "second", *"012345"):
+                assert await queue.result(await queue.id_of(key), timeout=60) == 2
+        await engine.dispose()
+
+    asyncio.run(main())
+    assert column(url) == ["first", *["more"] * 6, "second"]
+
+
+def test_the_sessions_of_a_handler_do_not_undo_each_other(url):
+    seen = []
+    with opened(url) as (engine, queue):
+        sessions = sessionmaker(engine)
+
+        @queue.worker()
+        @exactly_once(sessions)
+        def handle(job):
+            first, second = sessions(), sessions()
+            first.execute(NOTES.select())
+            second.execute(note(job.payload))
+            if job.payload == "two writers":
+                first.execute(note("never"))
+            first.close()
+            first.execute(NOTES.select())
+            if job.payload != "left open":
+                second.commit()
+            on_commit(lambda: seen.extend(column(url)))
+
+        for payload, error in {"two writers": "another session", "left open": "left a transaction open"}.items():
+            with pytest.raises(JobFailed, match=error):
+                queue.result(queue.put(payload))
+        queue.put("kept")
+        assert wait_until(lambda: seen) == ["kept"]
+
+
+def test_the_next_attempt_ends_the_transaction_of_a_paused_one(url):
+    has_locked, may_continue = threading.Event(), threading.Event()
+    with opened(url) as (engine, queue), contextlib.ExitStack() as stack:
+        stack.callback(may_continue.set)
+        jobs = []
+
+        @queue.worker()
+        @exactly_once(engine)
+        def handle(job):
+            with engine.begin() as sql:
+                sql.execute(sa.text("LOCK notes"))
+                sql.execute(note(str(job.attempt)))
+            if job.attempt == 1:
+                jobs.append(job._inner)
+                has_locked.set()
+                may_continue.wait()
+
+        job_id = queue.put(None)
+        assert has_locked.wait(60)
+        queue._loop.run(queue._inner.db.execute("QUORATE.QLEAVE", *jobs[0]._acknowledgement[1:3]))
+        queue.worker()(handle._inner.handler.__wrapped__)
+        queue.result(job_id, timeout=60)
+    assert column(url) == ["2"]
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ("ALTER DATABASE {} SET default_transaction_read_only = on", "is read-only"),
+        ("UPDATE quorate_binding SET cluster = 'another'", "--adopt"),
+    ],
+)
+def test_a_replica_or_a_copy_does_not_cancel_a_job(url, caplog, change, reason):
+    with opened(url) as (engine, queue):
+        with engine.begin() as sql:
+            queue.put_in(connection_of(sql), None, key="k")
+        job_id = queue.id_of("k")
+        with engine.begin() as sql:
+            sql.execute(sa.text(f"DELETE FROM quorate_tickets; {change.format(engine.url.database)}"))
+        queue.worker()(lambda _job: None)
+        wait_until(lambda: any(line.startswith("work waits") and reason in line for line in caplog.messages))
+        assert queue.job(job_id).state in ("ready", "delayed", "running")
+
+
+def test_a_sweep_reads_only_the_due_tickets(url):
+    with psycopg.connect(url, autocommit=True, cursor_factory=psycopg.ClientCursor) as sql:
+        sql.execute(
+            """INSERT INTO quorate_tickets SELECT n, n, n %% 7, '', '', (ARRAY['new', 'offered'])[1 + n %% 2], '', now(),
+            now() + (n > 6)::int * interval '1 day' FROM generate_series(1, %s) n""",
+            [sized(quick=30_000, soak=1_000_000)],
+        )
+        for statement, parameters in [
+            (statements.TAKE_DUE, ["new"]),
+            (statements.TAKE_DUE, ["offered"]),
+            (statements.DELETE_DUE, ["ended"]),
+            (statements.READ_LINES, [["2"], 6]),
+            (statements.CHANGE, ["offered", "", 3, "new", ["2"]]),
+            (statements.DELETE_DONE, [["1"]]),
+            (statements.READ_OLDEST, []),
+        ] * 2:
+            [[plan]] = sql.execute(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", parameters).fetchone()
+            assert plan["Plan"]["Shared Hit Blocks"] + plan["Plan"]["Shared Read Blocks"] < 150, (statement, plan)
+            if statement == statements.READ_OLDEST:
+                sql.execute("ANALYZE quorate_tickets")
