@@ -33,6 +33,7 @@ class Ticket(models.Model):
     class Meta:
         db_table = "quorate_tickets"
         default_permissions = ()
+        base_manager_name = "objects"
         constraints = (models.UniqueConstraint(fields=["id"], name="quorate_tickets_id"),)
         indexes = (
             models.Index(fields=["state", "due_at"], name="quorate_tickets_due"),
@@ -55,6 +56,7 @@ class Receipt(models.Model):
     class Meta:
         db_table = "quorate_receipts"
         default_permissions = ()
+        base_manager_name = "objects"
         indexes = (models.Index(fields=["due_at"], name="quorate_receipts_due"),)
 
 
@@ -71,3 +73,4 @@ class ClusterBinding(models.Model):
     class Meta:
         db_table = "quorate_binding"
         default_permissions = ()
+        base_manager_name = "objects"

@@ -13,7 +13,7 @@ from sqlalchemy.orm import sessionmaker
 import quorate
 import quorate.sync
 from quorate.services import JobFailed, tickets
-from quorate.services.tickets import statements
+from quorate.services.tickets import links, statements
 from quorate.sql.alchemy import connection_of, exactly_once, on_commit, ticket_tables, use_tickets
 from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import wait_until
@@ -130,9 +130,14 @@ def test_an_asynchronous_handler_writes_once(url, driver, tmp_path):
     use_tickets(engine, app)
     queue = app.queue("q", backoff=(0.01, 0.01), keep_results=60)
 
+    async def read(number):
+        async with sessions() as session:
+            return await session.scalar(sa.select(number))
+
     @queue.worker()
     @exactly_once(sessions)
     async def handle(job):
+        assert await asyncio.gather(read(1), read(2)) == [1, 2]
         async with sessions() as session:
             return await session.run_sync(consume, queue, job)
 
@@ -163,6 +168,8 @@ def test_the_sessions_of_a_handler_do_not_undo_each_other(url):
             second.execute(note(job.payload))
             if job.payload == "two writers":
                 first.execute(note("never"))
+                first.commit()
+            first.execute(sa.text("WITH hidden AS (INSERT INTO notes VALUES ('never')) SELECT 1"))
             first.close()
             first.execute(NOTES.select())
             if job.payload != "left open":
@@ -218,6 +225,29 @@ def test_a_replica_or_a_copy_does_not_cancel_a_job(url, caplog, change, reason):
         queue.worker()(lambda _job: None)
         wait_until(lambda: any(line.startswith("work waits") and reason in line for line in caplog.messages))
         assert queue.job(job_id).state in ("ready", "delayed", "running")
+
+
+@pytest.mark.parametrize(("driver", "create"), [("psycopg", sa.create_engine), ("asyncpg", create_async_engine)])
+def test_our_connection_ignores_the_defaults_of_its_role_and_leaves_a_silent_server(url, monkeypatch, driver, create):
+    engine = engine_for(url, driver, create)
+    use_tickets(engine, quorate.App(directory="unused"))
+    with psycopg.connect(url) as sql:
+        sql.execute(f"ALTER DATABASE {engine.url.database} SET default_transaction_isolation = serializable")
+
+    async def main():
+        link = links.LimitedLink(*tickets.registry.sources)
+        monkeypatch.setattr(links, "_LIMIT_S", 0.05)
+        with pytest.raises(tickets.SourceError, match="has not answered"):
+            await link.fetch("SELECT pg_sleep(600)")
+        monkeypatch.setattr(links, "_LIMIT_S", 60)
+        for _ in range(7):
+            assert (await link.fetch("SHOW transaction_isolation"))[0][0] == "read committed"
+        assert not await link.fetch(
+            "SELECT name FROM pg_prepared_statements WHERE statement LIKE 'SHOW transaction_i' || chr(37)"
+        )
+        await link.close()
+
+    asyncio.run(main())
 
 
 def test_a_sweep_reads_only_the_due_tickets(url):

@@ -204,7 +204,7 @@ BUGS = {
     "a job runs without its ticket": (jobs.JobTicket.check, "in (None, marks.RELEASED)", "!= 0", restore),
     "a cancelled job returns": (offers.Offer._fill_with_jobs, "if mark == marks.OFFERED", "if False", restore),
     "a key is kept": (offers.Offer._forget_jobs, "ticket.id not in later_jobs", "False", restore),
-    "no sweep": (relay.TicketRelay._sweep, "await self._visit(rows)", "pass", dead_producer),
+    "no sweep": (relay.TicketRelay._sweep, "if self._is_bound:", "if False:", dead_producer),
 }
 
 
@@ -233,6 +233,7 @@ def test_old_rows_go_only_when_their_work_cannot_be_repeated():
         waiting = await db.start(deliver, 0)
         await asyncio.sleep(8)
         assert await rows_after_a_year() == (1, 1)
+        assert not [item async for item in db.scan("quorate:stream:{s}:ticket:")]
         await shop.ask("DELETE FROM quorate_receipts")
         await waiting.signal("paid")
         with pytest.raises(Paused, match="lost the commit"):

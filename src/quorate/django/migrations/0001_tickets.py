@@ -31,6 +31,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "quorate_binding",
                 "default_permissions": (),
+                "base_manager_name": "objects",
             },
         ),
         migrations.CreateModel(
@@ -44,6 +45,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "quorate_receipts",
                 "default_permissions": (),
+                "base_manager_name": "objects",
                 "indexes": [models.Index(fields=["due_at"], name="quorate_receipts_due")],
             },
         ),
@@ -63,6 +65,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "quorate_tickets",
                 "default_permissions": (),
+                "base_manager_name": "objects",
                 "indexes": [
                     models.Index(fields=["state", "due_at"], name="quorate_tickets_due"),
                     models.Index(condition=models.Q(("state", "new")), fields=["number"], name="quorate_tickets_new"),

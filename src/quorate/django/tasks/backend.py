@@ -263,5 +263,3 @@ class QuorateBackend(BaseTaskBackend):
                 progress.list_in(tx, queue._inner, "cancelled", self.keep_s)
 
         queue._loop.run(queue._inner.db.run(fail))
-        for source in task_tickets.sources():
-            source.wake([call.id[:_RANDOM_COUNT]])

@@ -207,6 +207,8 @@ class _Attempt:
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
         loop = on_shared_loop() if iscoroutinefunction(task.func) else contextlib.nullcontext()
         if self._job._ticket is not None:
+            if self._job._ticket.is_foreign:
+                raise Drop("the task was enqueued with another database than this worker has; compare their DATABASES")
             self._job._ticket.duty.encode = functools.partial(encode_result, task)
             self._job._ticket.duty.decode = functools.partial(decode_result, task)
         with attempts.ForkBoundary(), loop:

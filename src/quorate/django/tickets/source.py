@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import math
 import time
 from collections.abc import Iterable, Sequence
@@ -48,7 +49,7 @@ class DjangoSource(tickets.TicketSource):
 
     def new_link(self) -> tickets.SourceLink:
         """See `TicketSource`."""
-        own = _OwnConnection(self.alias)
+        own = _OwnConnection(self)
         return tickets.ThreadLink(own.run, own.close)
 
     def wake(self, ticket_ids: Sequence[str]) -> None:
@@ -103,8 +104,10 @@ class DjangoSource(tickets.TicketSource):
         return is_enabled
 
     def forget_probes(self, **_signal: object) -> None:
-        """Look for the tables again, after `migrate`."""
+        """Look for the tables again, after `migrate` or `flush`."""
         self._probes.clear()
+        if self._relay is not None:
+            self._relay.forget_binding()
 
     def outbox_of(self, connection: object) -> DjangoOutbox | None:
         """See `TicketSource`. It accepts `django.db.connection`, which is a proxy."""
@@ -124,18 +127,21 @@ def _is_for_tests(database: dict[str, Any]) -> bool:
 class _OwnConnection:
     """A connection beside those that Django manages."""
 
-    def __init__(self, alias: str) -> None:
-        self._alias = alias
+    def __init__(self, source: DjangoSource) -> None:
+        self._source = source
         self._wrapper: Any = None
 
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
         if self._wrapper is None:
-            self._wrapper = connections[self._alias].copy()
+            self._wrapper = connections[self._source.alias].copy()
             self._wrapper.settings_dict["AUTOCOMMIT"] = True
             self._wrapper.settings_dict["OPTIONS"].pop("pool", None)  # it would keep a place in the pool
             self._wrapper.connect()
+            self._run: tickets.RunStatement = functools.partial(run_on, self._wrapper)
+            if self._source.is_postgresql:
+                self._run = tickets.in_read_committed(self._run)
         try:
-            return run_on(self._wrapper, statement, *parameters)
+            return self._run(statement, *parameters)
         finally:
             if _is_testing():  # PostgreSQL neither drops nor clones a database that has connections
                 self.close()

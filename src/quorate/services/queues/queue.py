@@ -15,7 +15,8 @@ from quorate.services.queues.worker import Handler, Worker
 from quorate.services.scopes import stored_name, visible_names
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.tickets.calls import CommandCall, NewTicket, PutCall, line_of
-from quorate.services.tickets.sources import outbox_of, wait_for_own_offers
+from quorate.services.tickets.jobs import ticket_of
+from quorate.services.tickets.sources import outbox_of, registry, wait_for_own_offers
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, check_integer, check_name, decode, to_seconds
 
 T = TypeVar("T")
@@ -291,8 +292,15 @@ class Queue:
             job: Its id or key.
             running: Also cancel it if it runs. Its handler is cancelled, `job.tx` is refused, and it is not repeated.
         """
-        await wait_for_own_offers()
-        return bool(await self.db.execute(*self._cancel(job, running=running)))
+        command = self._cancel(job, running=running)
+        ticket_id = ""
+        if any(source.is_postgresql for source in registry.sources):
+            ticket_id = await ticket_of(self, job if isinstance(job, int) else await self.id_of(job))
+        is_cancelled = bool(await self.db.execute(*command))
+        if is_cancelled and ticket_id:  # so that it stays cancelled if the cluster loses its data
+            for source in registry.sources:
+                source.wake([ticket_id])
+        return is_cancelled
 
     def cancel_in(self, tx: Transaction | SqlConnection, job: int | str, *, running: bool = False) -> None:
         """Like `cancel`, when a transaction is applied."""

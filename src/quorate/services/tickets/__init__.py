@@ -3,7 +3,7 @@
 calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
 sources, binding            a database with tickets, as an adapter presents it, and the cluster that it belongs to
 relay, visits, offers       from the table to the cluster
-    receipts                    their removal
+    links, pruning              our own connections; the removal of receipts and marks
 gate, jobs, evidence        what a worker checks before a job or a step
 duties                      the transaction of a handler
 """
@@ -17,9 +17,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets.calls import NewTicket, PutCall
     from quorate.services.tickets.duties import Duty, current_duty, sqlstate_of, warn_once
     from quorate.services.tickets.gate import needs_sweeps
+    from quorate.services.tickets.links import ThreadLink, in_read_committed
     from quorate.services.tickets.sources import (
         Outbox,
         Rows,
+        RunStatement,
         SourceError,
         SourceLink,
         TicketSource,
@@ -28,7 +30,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         source_named,
     )
     from quorate.services.tickets.summary import summarize
-    from quorate.services.tickets.threads import ThreadLink
 
 __all__ = [
     "Duty",
@@ -36,11 +37,13 @@ __all__ = [
     "Outbox",
     "PutCall",
     "Rows",
+    "RunStatement",
     "SourceError",
     "SourceLink",
     "ThreadLink",
     "TicketSource",
     "current_duty",
+    "in_read_committed",
     "needs_sweeps",
     "outbox_of",
     "registry",

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from quorate.client import Database, RemoteExecutor
 from quorate.kernel.errors import Denied
 from quorate.services.tickets import statements
-from quorate.services.tickets.sources import SourceLink, TicketSource
+from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
 
 
 class TicketHome(NamedTuple):
@@ -34,6 +34,8 @@ class SourceBinding(NamedTuple):
         """Return why the tickets must not be used; empty if they may."""
         if not self.is_writable:
             return f"{source.title} is read-only"
+        if not self.stored.cluster:
+            return f"{source.title} is not bound to a cluster yet"
         if self.stored == self.actual:
             return ""
         return (
@@ -82,4 +84,7 @@ async def bind(source: TicketSource, link: SourceLink, db: Database, *, adopts: 
             return found
         await link.fetch(statements.MAKE_DUE)
     await link.fetch(statements.BIND, *found.actual, found.stored.cluster)
-    return await read_binding(source, link, db)
+    found = await read_binding(source, link, db)
+    if found is not None and not found.stored.cluster:
+        raise SourceError(f"{source.title} was emptied while it was being bound")
+    return found

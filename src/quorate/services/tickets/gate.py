@@ -9,6 +9,7 @@ from typing import Final
 from quorate.client import Database, fork_count
 from quorate.services.tickets import statements
 from quorate.services.tickets.binding import SourceBinding, read_binding
+from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.sources import Rows, SourceError, TicketSource, log, registry
 
 _WAKE_S: Final = 2.0
@@ -52,7 +53,7 @@ class SourceGate:
 
     def __init__(self, db: Database, source: TicketSource) -> None:
         self.source = source
-        self.link = source.new_link()
+        self.link = LimitedLink(source)
         self.look_up = _SharedStatement(db, lambda keys: self.link.fetch(statements.LOOK_UP, keys, keys)).rows_of
         self.close = _SharedStatement(db, lambda keys: self.link.fetch(statements.CLOSE_TICKETS, b"", keys)).rows_of
         self.known: SourceBinding | None = None

@@ -5,6 +5,8 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from quorate.client import Transaction
 from quorate.common import queue_messages as messages
 from quorate.services.queues.lookup import StoredQueue
@@ -13,7 +15,7 @@ from quorate.services.tickets import duties, marks, statements
 from quorate.services.tickets.binding import cluster_id_of
 from quorate.services.tickets.calls import JobOwner
 from quorate.services.tickets.gate import SourceGate, TicketGates, gates_of
-from quorate.services.tickets.sources import SourceError, log
+from quorate.services.tickets.sources import SourceError, log, registry
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import decode
 
@@ -23,6 +25,20 @@ if TYPE_CHECKING:
 # A mark outlasts the key of its job by this time, because only an offer that finds the mark removes the key.
 _COMMITTED_KEEP_S: Final = 3_600
 _CLOSE_ATTEMPT_COUNT: Final = 3
+
+
+class _JobRecord(msgspec.Struct, array_like=True):
+    """The first fields of a stored job. No command returns its label."""
+
+    id: int
+    given: messages.NewJob
+
+
+async def ticket_of(queue: StoredQueue, job_id: int | None) -> str:
+    """Return the id of the ticket of an unfinished job; empty if it has none."""
+    if job_id is None or (data := await queue.db.get(messages.job_key(queue.key, job_id))) is None:
+        return ""
+    return marks.read_label(msgspec.msgpack.decode(data, type=_JobRecord).given.traceparent).ticket_id
 
 
 class ShiftTickets:
@@ -49,7 +65,13 @@ class ShiftTickets:
         try:
             if label.ticket_id:
                 gate = await gates.find(label.source_id)
-                return gate is None or await ticket.check(gate)
+                if gate is not None:
+                    return await ticket.check(gate)
+                ticket.is_foreign = any(one.known is not None for one in map(gates.gate_of, registry.sources))
+                duties.warn_once(
+                    f"jobs in {self._queue.name!r} have tickets in a database that this worker does not have"
+                )
+                return True
             # With the payload, because `again=True` replaces that of a job that waits.
             duty.key = duties.receipt_key(f"job {job.id}", await self._read_epoch() + delivery.payload)
         except (SourceError, *OUTAGES) as error:
@@ -78,6 +100,8 @@ class JobTicket:
         self._mark = marks.mark_key(messages.parts_prefix(queue.key), ticket_id)
         # Set while the job has an open ticket.
         self._gate: SourceGate | None = None
+        # Whether the process has databases with tickets, but not that of this job.
+        self.is_foreign = False
         self._is_excused: bool | None = None
         self.duty = duties.Duty(
             key=ticket_id,

@@ -1,9 +1,10 @@
 """Compares tickets with their marks, and gives the cluster those that it lacks.
 
 A call and its mark are one transaction, which has read the mark. So any process may do this at any time, and may pause
-anywhere.
+anywhere. Marks last at least an hour, so an offer gives up if it has read its tickets long ago.
 """
 
+import asyncio
 import contextlib
 import itertools
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ from quorate.services.workflows.records import Records, Start
 from quorate.services.workflows.runs import INBOX_COUNT_MAX
 
 _ATTEMPT_COUNT_MAX: Final = 3
+_AGE_S_MAX: Final = 600
 
 
 @dataclass(slots=True)
@@ -72,7 +74,10 @@ def _key_of(ticket: OpenTicket) -> bytes:
 class Offer:
     """One transaction for some tickets of one queue or stream, or for one ticket of a run."""
 
-    def __init__(self, db: Database, link: SourceLink, source_id: str, tickets: Sequence[OpenTicket]) -> None:
+    def __init__(
+        self, db: Database, link: SourceLink, source_id: str, tickets: Sequence[OpenTicket], read_at: float
+    ) -> None:
+        self._read_at = read_at
         self._db = db
         self._link = link
         self._source_id = source_id
@@ -92,6 +97,12 @@ class Offer:
         return await self._db.run(self._fill)  # which takes turns with the other writers
 
     async def _fill(self, tx: Transaction) -> dict[str, TicketFate]:
+        fates = await self._fill_by_kind(tx)
+        if asyncio.get_running_loop().time() - self._read_at > _AGE_S_MAX:
+            raise SourceError("this process was paused during an offer, and reads the tickets again")
+        return fates
+
+    async def _fill_by_kind(self, tx: Transaction) -> dict[str, TicketFate]:
         first = self._tickets[0]
         if isinstance(first.call, PutCall):
             return await self._fill_with_jobs(tx, Queue(self._db, first.call.queue))

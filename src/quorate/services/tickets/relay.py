@@ -17,8 +17,9 @@ from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
 from quorate.services.tickets import statements
 from quorate.services.tickets.binding import SourceBinding, bind
-from quorate.services.tickets.receipts import prune_receipts
-from quorate.services.tickets.sources import Rows, TicketSource, log
+from quorate.services.tickets.links import LimitedLink
+from quorate.services.tickets.pruning import prune_receipts, remove_marks
+from quorate.services.tickets.sources import TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
 from quorate.services.tickets.visits import TicketVisit
 
@@ -42,7 +43,7 @@ class TicketRelay:
         self.fork_count = fork_count()
         self._source = source
         self._loop = loop
-        self._link = source.new_link()
+        self._link = LimitedLink(source)
         self._lock = threading.Lock()
         self._waiting_ids: list[str] = []
         self._offered_count = 0
@@ -77,6 +78,10 @@ class TicketRelay:
             count = self._offered_count + len(self._waiting_ids)
         while self._offered_count < count and not (self._problem or self.db.is_closed):  # noqa: ASYNC110
             await asyncio.sleep(_LINGER_S / 4)
+
+    def forget_binding(self) -> None:
+        """Read the binding again before the next offer."""
+        self._bind_at = -math.inf
 
     def _start(self) -> None:
         self._idle_at = self._loop.time() + _IDLE_S
@@ -130,17 +135,16 @@ class TicketRelay:
     def _is_bound(self) -> bool:
         return self._binding is not None and self._binding.stored == self._binding.actual
 
-    async def _visit(self, rows: Rows) -> None:
+    async def _visit(self, statement: str, parameter: object) -> int:
         assert self._binding is not None, "it is bound"
-        if rows:
-            await TicketVisit(self._source, self._link, self.db, self._binding.source_id).run(rows)
+        return await TicketVisit(self._source, self._link, self.db, self._binding.source_id).run(statement, parameter)
 
     async def _offer_waiting(self) -> None:
         ticket_ids = self._waiting_ids[:PAGE_COUNT]
         if not ticket_ids:
             return
         if self._is_bound:
-            await self._visit(await self._link.fetch(statements.READ, ticket_ids))
+            await self._visit(statements.READ, ticket_ids)
         with self._lock:
             del self._waiting_ids[: len(ticket_ids)]
             self._offered_count += len(ticket_ids)
@@ -153,10 +157,8 @@ class TicketRelay:
         """Work on one page of each kind, so that new tickets never wait for old ones. Return whether more are due."""
         counts = [0]
         if self._is_bound:
-            for state in (TicketState.NEW, TicketState.OFFERED):
-                rows = await self._link.fetch(statements.TAKE_DUE, state.value)
-                await self._visit(rows)
-                counts.append(len(rows))
+            counts.append(await self._visit(statements.TAKE_DUE, TicketState.NEW.value))
+            counts.append(await self._visit(statements.TAKE_DUE, TicketState.OFFERED.value))
         if self._binding is not None and self._loop.time() >= self._prune_at:
             await self._report(self._binding)
             if self._is_bound and await self._prune():
@@ -168,6 +170,7 @@ class TicketRelay:
         """Remove a page of each kind of old rows. Return whether more are due."""
         failed = await self._link.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
         ended = await self._link.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
+        await remove_marks(self.db, ended)
         return PAGE_COUNT in (len(failed), len(ended), await prune_receipts(self._link, self.db))
 
     async def _report(self, binding: SourceBinding) -> None:

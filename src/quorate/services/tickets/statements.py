@@ -55,13 +55,14 @@ MAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_NOW} WHERE state IN ('
 
 # For the relay.
 
+BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
 READ: Final = f"SELECT {_COLUMNS} FROM quorate_tickets WHERE id = {_ANY}"
 READ_LINES: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets
     WHERE state = 'new' AND line > '' AND line = {_ANY} AND number <= %s ORDER BY number LIMIT {PAGE_COUNT}"""
 _DUE: Final = f"""ANY (ARRAY(SELECT number FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
 TAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE number = {_DUE} RETURNING {_COLUMNS}"
-DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE number = {_DUE} RETURNING number"
+DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE number = {_DUE} RETURNING id, call"
 # A ticket that another relay is changing is left to it. So two of them never deadlock.
 _FREE: Final = f"ANY (ARRAY(SELECT number FROM quorate_tickets WHERE id = {_ANY} FOR UPDATE SKIP LOCKED))"
 CHANGE: Final = (
@@ -98,3 +99,6 @@ END_TRANSACTION: Final = """SELECT pg_terminate_backend(pid) FROM pg_stat_get_ac
 
 COUNT_STATES: Final = f"SELECT state, count(*), max({_AGE}) FROM quorate_tickets GROUP BY state ORDER BY state"
 READ_ERRORS: Final = "SELECT id, state, error FROM quorate_tickets WHERE error > '' ORDER BY number DESC LIMIT 20"
+
+SLOW: Final = frozenset([MAKE_DUE, COUNT_STATES, READ_ERRORS, READ_PAYLOAD])
+"""Their time grows with the table or with a payload."""

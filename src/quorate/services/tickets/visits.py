@@ -64,21 +64,24 @@ class TicketVisit:
         self._link = link
         self._db = db
         self._source_id = source_id
+        self._begun_at = asyncio.get_running_loop().time()
         # The error of the first refused ticket of each line.
         self._held_lines: dict[str, str] = {}
         self._done_ids: list[str] = []
         # The ids of tickets by their next state, error, wait and former state.
         self._changes: dict[tuple[str, str, float, str], list[str]] = defaultdict(list)
 
-    async def run(self, rows: Rows) -> None:
-        """Visit some rows, and the new tickets before them in their lines."""
+    async def run(self, statement: str, parameter: object) -> int:
+        """Visit the rows of a statement, and the new tickets before them in their lines. Return the number of rows."""
+        rows = await self._link.fetch(statement, parameter)
         in_lines = {number: line for number, _, state, line, *_ in rows if line and state == TicketState.NEW}
         await self._visit([row for row in rows if row[0] not in in_lines])
         while lines := sorted(set(in_lines.values()) - self._held_lines.keys()):
             page = await self._link.fetch(statements.READ_LINES, lines, max(in_lines))
             await self._visit(page)
             if len(page) < statements.PAGE_COUNT:
-                return
+                break
+        return len(rows)
 
     async def _visit(self, rows: Rows) -> None:
         by_target = defaultdict(list)
@@ -130,7 +133,7 @@ class TicketVisit:
         if not tickets:
             return None
         try:
-            fates = await Offer(self._db, self._link, self._source_id, tickets).make()
+            fates = await Offer(self._db, self._link, self._source_id, tickets, self._begun_at).make()
         except OUTAGES:
             raise
         except (DefiniteError, UsageError, msgspec.DecodeError) as refusal:

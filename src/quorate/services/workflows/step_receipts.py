@@ -10,50 +10,52 @@ from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fiel
 from quorate.services.tickets.gate import gates_of
 from quorate.services.values import decode
 from quorate.services.workflows.history import STOPPED, Address, Event, RunInfo, to_data
+from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse
 from quorate.services.workflows.records import STEPS_PREFIX, Records, key_of
 from quorate.services.workflows.steps import run_attempt
 
 
-def _origin_of(info: RunInfo, path: str) -> tuple[Address, str]:
-    """Return the run and the path of a step. One that was sent to other workers belongs to the run that has sent it."""
-    if not (info.parent and info.address.workflow.startswith(STEPS_PREFIX)):
-        return info.address, path
-    run, path = info.parent
-    return run, "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
-
-
 def _receipt_of(run: Address, path: str) -> str:
     return duties.receipt_key("step", key_of(run, path).encode())
 
 
-def _progress_of(db: Database, info: RunInfo) -> bytes:
-    run, _ = _origin_of(info, "")
+def _progress_of(db: Database, run: Address) -> bytes:
     return Records(db, run.workflow).key(run.id, "progress")
 
 
 async def forget_rows(db: Database, info: RunInfo) -> None:
     """Make a paused run independent of its earlier commits."""
-    progress = _progress_of(db, info)
-    if fields := await read_fields(db, progress):
-        await db.execute("HDEL", progress, *fields)
+    keys = [_progress_of(db, info.address)]
+    if info.parent and info.address.workflow.startswith(STEPS_PREFIX):
+        keys.append(_progress_of(db, info.parent[0]))
+    for key in keys:
+        if fields := await read_fields(db, key):
+            await db.execute("HDEL", key, *fields)
 
 
 class StepReceipts:
     """Runs the attempts of one activation. Without a database in PostgreSQL it adds nothing to them."""
 
     def __init__(
-        self, db: Database, info: RunInfo, generation: int, held: Held, pause: Callable[[LostCommit], None]
+        self, db: Database, info: RunInfo, interpreter: Interpreter, held: Held, pause: Callable[[LostCommit], None]
     ) -> None:
         self._db = db
         self._info = info
-        self._generation = generation
+        self._interpreter = interpreter
         self._held = held
         self._pause = pause
         self._evidence = None
         if (gates := gates_of(db)) and gates.has_postgresql:
-            self._evidence = RunEvidence(db, gates, _progress_of(db, info))
+            self._evidence = RunEvidence(db, gates, _progress_of(db, self._origin_of("")[0]))
+
+    def _origin_of(self, path: str) -> tuple[Address, str]:
+        """Return the run and the path of a step. One that was sent to these workers belongs to its sender."""
+        if not (self._interpreter.workflow._runs_sent_steps and self._info.parent):
+            return self._info.address, path
+        run, path = self._info.parent
+        return run, "".join(path.partition("-undo")[:2])  # an undo step keeps its key after `resume`
 
     async def check(self) -> None:
         """Raise LostCommit if PostgreSQL has lost a commit of the run."""
@@ -64,12 +66,12 @@ class StepReceipts:
         """Return whether a step that has lost its worker has committed. Then it must not fail for lack of attempts."""
         if self._evidence is None:
             return False
-        return await self._evidence.has_receipt(_receipt_of(*_origin_of(self._info, call.path)))
+        return await self._evidence.has_receipt(_receipt_of(*self._origin_of(call.path)))
 
     async def run_attempt(self, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
         """Run the current attempt of a call, and return its outcome."""
         evidence = self._evidence
-        run, path = _origin_of(self._info, call.path)
+        run, path = self._origin_of(call.path)
         if evidence is None:
             return await run_attempt(run, path, call, tx, pulse, self._db)
         not_counted = call._event("delayed", error=STOPPED, delay_s=0.0)
@@ -107,7 +109,7 @@ class StepReceipts:
 
         return duties.Duty(
             key=_receipt_of(run, path),
-            owner=RunOwner(run.workflow, run.id, run.token, 0 if is_sent else self._generation),
+            owner=RunOwner(run.workflow, run.id, run.token, 0 if is_sent else self._interpreter.history[0].attempt),
             is_over=is_over,
             has_used_tx=lambda: not tx.is_empty,
             encode=encode,

@@ -1,15 +1,12 @@
 """`exactly_once` on a real PostgreSQL.
 
-From its first call until the handler returns, all sessions of the engine share one connection and one transaction. The
-commit of a session only moves a savepoint, and its rollback returns to that savepoint. So only one session at a time
-may have changes that it has not committed.
+From its first call until the handler returns, all sessions of the engine share one connection and one transaction.
 """
 
 import asyncio
 import functools
-import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from sqlalchemy import Connection, Engine, NullPool, event
 from sqlalchemy.orm import Session
@@ -18,8 +15,7 @@ from sqlalchemy.util import greenlet_spawn
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, running_loop, tickets
 from quorate.sql.alchemy.ticket_outbox import AFTER_COMMIT, has_waiting_tickets, is_autocommit, run_on
-
-_PLAIN_QUERY: Final = re.compile(r"[\s(]*(select|show)\b", re.IGNORECASE)
+from quorate.sql.alchemy.ticket_shares import SharedConnection, SharedTransaction
 
 
 class EngineRows:
@@ -36,10 +32,7 @@ class EngineRows:
         self._connection = engine.connect()
         self._offers: list[Callable[[], None]] = []
         self._infos: list[dict[Any, Any]] = []
-        # The shares that have run a statement since their last commit or rollback, and the one that has written.
-        self._active: list[_Share] = []
-        self._writer: _Share | None = None
-        self._has_savepoint = False
+        self._shared = SharedTransaction(self._connection)
 
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
         """Run a statement."""
@@ -52,7 +45,7 @@ class EngineRows:
 
     def prepare(self) -> None:
         """Refuse changes that no session has committed."""
-        has_written = self._writer is not None or any(map(has_waiting_tickets, self._infos))
+        has_written = self._shared.has_open_changes() or any(map(has_waiting_tickets, self._infos))
         if has_written or any(one.new or one.dirty or one.deleted for one in self.sessions):
             raise UsageError(
                 "the function has left a transaction open; commit or roll back its changes before it returns"
@@ -76,7 +69,6 @@ class EngineRows:
 
     def close(self) -> None:
         """Give the connection back to the pool."""
-        self._active.clear()
         self._connection.close()
 
     async def call(self, function: Callable[[], Any]) -> Any:
@@ -86,78 +78,18 @@ class EngineRows:
         return await asyncio.to_thread(function)
 
     def _close_sessions(self) -> None:
+        self._shared.end()
         while self.sessions:
             if (session := self.sessions.pop()).in_transaction():  # a scoped one would keep its share
                 session.close()
 
     def share(self) -> Any:
         """Return what the pool would: a connection for one session."""
-        share: Any = _Share(self, self._connection.connection.dbapi_connection)
+        share: Any = SharedConnection(self._shared)
         connection = NullPool(lambda: share, dialect=self._connection.dialect).connect()
         connection.info[AFTER_COMMIT] = self._offers
         self._infos.append(connection.info)
         return connection
-
-    def note_use(self, share: "_Share") -> None:
-        """Prepare a statement of a share."""
-        if self._connection.closed:
-            raise UsageError("this session or connection belongs to a handler that has returned; open another one")
-        if share not in self._active:
-            self._active.append(share)
-        if not self._has_savepoint:
-            self._has_savepoint = True
-            self.run("SAVEPOINT quorate")
-
-    def note_write(self, share: "_Share") -> None:
-        """Raise UsageError if a rollback could not tell the changes of two shares apart."""
-        if self._writer not in (None, share):
-            raise UsageError("another session of this handler has changes; commit or roll back those first")
-        self._writer = share
-
-    def end(self, share: "_Share", *, keeps: bool) -> None:
-        """Commit or undo what a share has done."""
-        if share not in self._active:
-            return
-        self._active.remove(share)
-        if self._writer is not share and self._writer is not None:
-            return
-        may_undo = self._writer is share or not self._active
-        self._writer = None
-        if keeps:
-            self._has_savepoint = False
-        elif may_undo and self._has_savepoint and not self._connection.invalidated:
-            self.run("ROLLBACK TO SAVEPOINT quorate")
-
-
-class _Share:
-    """The driver's connection, as one session sees it. Attributes that are set do not reach the driver."""
-
-    def __init__(self, rows: EngineRows, inner: Any) -> None:
-        self.rows = rows
-        self._inner = inner
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
-
-    def cursor(self, *args: object, **options: object) -> Any:
-        self.rows.note_use(self)
-        return self._inner.cursor(*args, **options)
-
-    def commit(self) -> None:
-        self.rows.end(self, keeps=True)
-
-    def rollback(self) -> None:
-        self.rows.end(self, keeps=False)
-
-    def close(self) -> None:
-        """Handle a share that SQLAlchemy gives up in a transaction, after a cancellation or the loss of the server."""
-        if self in self.rows._active:
-            self.rows._connection.invalidate()
-
-    terminate = close
-
-    def set_isolation_level(self, _level: object) -> None:
-        """Do nothing: `_check_options` has found that it is the level of the transaction."""
 
 
 def running_rows(dialect: object = None) -> EngineRows | None:
@@ -196,7 +128,6 @@ def join_engine(source: tickets.TicketSource, engine: Engine) -> None:
 
 def watch_handlers(engine: Engine) -> None:
     """Add the listeners for handlers."""
-    event.listen(engine, "before_cursor_execute", _note_statement)
     event.listen(engine, "commit", _require_share)
     event.listen(engine, "set_connection_execution_options", _check_options)
 
@@ -207,25 +138,14 @@ def _connect(pool: Any) -> Any:
     return type(pool).connect(pool) if rows is None else rows.share()
 
 
-def _share_of(connection: Connection) -> _Share | None:
+def _is_shared(connection: Connection) -> bool:
     inner: object = connection.connection.dbapi_connection
-    return inner if isinstance(inner, _Share) else None
-
-
-def _note_statement(
-    connection: Connection, _cursor: object, text: str, _values: object, context: Any, _many: object
-) -> None:
-    share = _share_of(connection)
-    if share is None or context is None:
-        return
-    is_query = context.compiled is not None and context.compiled.statement.is_select
-    if not (is_query or _PLAIN_QUERY.match(text)):
-        share.rows.note_write(share)
+    return isinstance(inner, SharedConnection)
 
 
 def _require_share(connection: Connection) -> None:
     rows = running_rows(connection.dialect)
-    if rows is not None and connection is not rows._connection and _share_of(connection) is None:
+    if rows is not None and connection is not rows._connection and not _is_shared(connection):
         connection.connection.rollback()
         raise UsageError(
             "this session or connection was already in use before the function began, so it cannot commit exactly "
@@ -234,13 +154,13 @@ def _require_share(connection: Connection) -> None:
 
 
 def _check_options(connection: Connection, options: dict[str, Any]) -> None:
-    if "isolation_level" in options and (share := _share_of(connection)):
-        level = share.rows._connection.get_isolation_level()
+    if "isolation_level" in options and (rows := running_rows()) and _is_shared(connection):
+        level = rows._connection.get_isolation_level()
         if options["isolation_level"].upper().replace("_", " ") != level:
             raise UsageError(f"the transaction of this handler is {level}; give exactly_once an engine with your level")
 
 
 @event.listens_for(Session, "after_begin")
 def _note_session(session: Session, _transaction: object, connection: Connection) -> None:
-    if share := _share_of(connection):
-        share.rows.sessions.add(session)
+    if (rows := running_rows()) and _is_shared(connection):
+        rows.sessions.add(session)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 from sqlalchemy import Connection, Engine, NullPool, event
-from sqlalchemy.util import greenlet_spawn
+from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.api import SyncDatabase
 from quorate.client import Database
@@ -134,14 +134,33 @@ class _UnpooledConnection:
         self._connection: Any = None
 
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
-        dialect = self._engine.dialect
         if self._connection is None:
-            pool: Any = self._engine.pool
-            self._connection = NullPool(pool._creator, dialect=dialect, _dispatch=pool.dispatch).connect()
-            self._connection.commit()  # what a listener for new connections has begun
-            dialect.set_isolation_level(self._connection.dbapi_connection, "AUTOCOMMIT")
+            self._connect()
+        return self._run(statement, *parameters)
+
+    def _connect(self) -> None:
+        engine = self._engine
+        pool: Any = engine.pool
+        self._connection = NullPool(pool._creator, dialect=engine.dialect, _dispatch=pool.dispatch).connect()
+        self._connection.commit()  # what a listener for new connections has begun
+        adapted = self._connection.dbapi_connection
+        engine.dialect.set_isolation_level(adapted, "AUTOCOMMIT")
+        # Behind PgBouncer, a prepared statement must not outlast its transaction. asyncpg prepares each one.
+        if engine.driver == "psycopg":
+            self._connection.driver_connection.prepare_threshold = None
+        elif engine.driver == "asyncpg":
+            adapted._prepared_statement_cache = None
+            adapted._prepared_statement_name_func = lambda: ""
+        self._run: tickets.RunStatement = self._execute
+        if engine.driver in _DRIVERS:
+            self._run = tickets.in_read_committed(self._execute, needs_transactions=engine.driver == "asyncpg")
+
+    def _execute(self, statement: str, *parameters: object) -> tickets.Rows:
+        if self._engine.driver == "asyncpg" and statement in (tickets.statements.BEGIN, "COMMIT"):
+            await_only(self._connection.driver_connection.execute(statement))  # which is not prepared
+            return []
         with contextlib.closing(self._connection.cursor()) as cursor:
-            cursor.execute(in_style(dialect, statement), parameters)
+            cursor.execute(in_style(self._engine.dialect, statement), parameters)
             return list(cursor.fetchall()) if cursor.description else []
 
     def close(self) -> None:
@@ -163,8 +182,9 @@ class _GreenletLink:
             try:
                 return await greenlet_spawn(self._connection.run, statement, *parameters)
             except Exception as cause:
-                await self.close()
+                await greenlet_spawn(self._connection.close)
                 raise tickets.SourceError(f"{type(cause).__name__}: {cause}") from cause
 
     async def close(self) -> None:
-        await greenlet_spawn(self._connection.close)
+        async with self._turn:
+            await greenlet_spawn(self._connection.close)

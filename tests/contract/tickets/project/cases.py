@@ -189,6 +189,11 @@ class Cases(unittest.TestCase):
         until(lambda: not swept() and tasks.job(job_id) is None)
         assert sorted(notes()) == ["atomic", "plain"]
 
+    def test_a_task_from_another_database_fails(self):
+        with mock.patch("quorate.services.tickets.marks.TicketLabel.encode", return_value=b"tzzzzzz" + b"a" * 22):
+            assert "another database" in finished(write.enqueue("never")).errors[0].traceback
+        assert notes() == []
+
     def test_a_lost_connection_uses_no_attempt(self):
         assert finished(lose_connection.enqueue()).status == "SUCCESSFUL"
         assert notes() == ["once"]
@@ -231,7 +236,10 @@ class Cases(unittest.TestCase):
         self.queue.put_in(connection, "with its ticket")
         self.queue.put_in(connection, "after its ticket")
         self.queue.put_in(connection, "cancelled", key="k", delay=3600)
-        until(lambda: self.queue.cancel("k"))
+        self.queue.id_of("k")
+        sql("UPDATE quorate_tickets SET due_at = now() + interval '1 day'")
+        assert self.queue.cancel("k")
+        until(lambda: sql("SELECT id FROM quorate_tickets WHERE state = 'ended'"))
         until(lambda: swept() == ["failed", "failed", "ended"])
         sql("DELETE FROM quorate_tickets WHERE payload = %s", b'"after its ticket"')
         assert (len(calls), notes()) == (2, [])

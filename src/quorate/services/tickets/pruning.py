@@ -1,21 +1,43 @@
-"""Removes a receipt when it is old, and its work can no longer be repeated."""
+"""Removes old receipts and marks, when their work can no longer be repeated."""
 
 import asyncio
+import contextlib
+from collections import defaultdict
 from typing import Final
 
 import msgspec
 
 from quorate.client import Database
-from quorate.kernel.errors import Denied
+from quorate.common.queue_messages import parts_prefix
+from quorate.kernel.errors import BadPayload, Denied
 from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.queue import Queue
 from quorate.services.tickets import statements
-from quorate.services.tickets.calls import EventOwner, JobOwner, ReceiptOwner
-from quorate.services.tickets.sources import SourceLink
+from quorate.services.tickets.calls import CommandCall, EventOwner, JobOwner, ReceiptOwner, RunCall, decode_call
+from quorate.services.tickets.marks import mark_key
+from quorate.services.tickets.sources import Rows, SourceLink
 from quorate.services.workflows.records import Records, to_events
 
 _CHECK_AGAIN_S: Final = 86_400
 _DECODER: Final[msgspec.json.Decoder[ReceiptOwner]] = msgspec.json.Decoder(ReceiptOwner)
+
+
+async def remove_marks(db: Database, removed: Rows) -> None:
+    """Remove the marks of events, starts and signals after their tickets. Those of jobs stay for a restore."""
+    keys_by_prefix = defaultdict(list)
+    for ticket_id, data in removed:
+        try:
+            call = decode_call(bytes(data))
+        except BadPayload:  # its mark expires
+            continue
+        if isinstance(call, CommandCall):
+            keys_by_prefix[call.prefix].append(mark_key(call.prefix, ticket_id))
+        elif isinstance(call, RunCall):
+            prefix = parts_prefix(Records(db, call.workflow).queue.key)
+            keys_by_prefix[prefix].append(mark_key(prefix, ticket_id))
+    for keys in keys_by_prefix.values():
+        with contextlib.suppress(Denied):
+            await db.execute("DEL", *keys)
 
 
 async def prune_receipts(link: SourceLink, db: Database) -> int:

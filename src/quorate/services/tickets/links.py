@@ -1,0 +1,141 @@
+"""Our own connections to a database: their time limit, their isolation level, and a thread for a driver that blocks."""
+
+import asyncio
+import contextlib
+import functools
+import os
+import queue
+import threading
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeAlias
+
+from quorate.client import abandon
+from quorate.services.tickets import statements
+from quorate.services.tickets.sources import Rows, RunStatement, SourceError, TicketSource
+
+_Requests: TypeAlias = queue.SimpleQueue[tuple[Callable[[], object], asyncio.Future[Any]] | None]
+
+_LIMIT_S: Final = 5.0
+_LIMIT_S_MAX: Final = 80.0
+
+
+def in_read_committed(run: RunStatement, *, needs_transactions: bool = False) -> RunStatement:
+    """Return what runs statements on a new connection to PostgreSQL, whatever the defaults of its role are.
+
+    At a higher level, sweeps would fail for each other, and make the transactions of the application fail.
+    """
+    is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
+
+    def run_alone(statement: str, *parameters: object) -> Rows:
+        if is_plain and statement not in statements.SLOW:
+            return run(statement, *parameters)
+        run(statements.BEGIN)
+        if statement in statements.SLOW:
+            run("SET LOCAL statement_timeout = 0")
+        rows = run(statement, *parameters)
+        run("COMMIT")
+        return rows
+
+    return run_alone
+
+
+class LimitedLink:
+    """Replaces a link whose server is silent, as after a failover that moves its address.
+
+    A statement that was given up may still take effect, which is harmless for all of ours. It gets twice the time in
+    its next run, in case it is only slow.
+    """
+
+    def __init__(self, source: TicketSource) -> None:
+        self._source = source
+        self._inner = source.new_link()
+        self._limits_s: dict[str, float] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        _links.add(self)
+
+    async def fetch(self, statement: str, *parameters: object) -> Rows:
+        """See `SourceLink`."""
+        inner = self._inner
+        limit_s = self._limits_s.pop(statement, _LIMIT_S)
+        request = self._start(inner.fetch(statement, *parameters))
+        await asyncio.wait([request], timeout=limit_s)
+        if request.done():
+            return list(request.result())
+        request.cancel()  # without waiting, because a driver may first try to tell the server
+        self._limits_s[statement] = min(2 * limit_s, _LIMIT_S_MAX)
+        if self._inner is inner:
+            self._inner = self._source.new_link()
+            self._start(inner.close())
+        raise SourceError(f"{self._source.title} has not answered within {limit_s:g} s")
+
+    async def close(self) -> None:
+        """See `SourceLink`."""
+        await asyncio.wait([self._start(self._inner.close())], timeout=_LIMIT_S)
+
+    def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.create_task(work, name="use the database of tickets")
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.remove(task)
+        if not task.cancelled():
+            task.exception()  # its caller may have left
+
+
+_links: Final[weakref.WeakSet[LimitedLink]] = weakref.WeakSet()
+
+
+def _leave_parent() -> None:
+    """Keep a child of fork() from closing the connections of its parent."""
+    if _links:
+        abandon(*_links)
+
+
+os.register_at_fork(after_in_child=_leave_parent)
+
+
+class ThreadLink:
+    """Uses a connection in a thread of its own. That is a daemon, so a silent server cannot keep the process alive."""
+
+    def __init__(self, run: RunStatement, disconnect: Callable[[], None]) -> None:
+        self._run = run
+        self._disconnect = disconnect
+        self._requests: _Requests = queue.SimpleQueue()
+        threading.Thread(target=_serve, args=[self._requests, disconnect], name="quorate tickets", daemon=True).start()
+        weakref.finalize(self, self._requests.put, None).atexit = False
+
+    async def fetch(self, statement: str, *parameters: object) -> Rows:
+        """See `SourceLink`."""
+        rows = await self._call(functools.partial(self._run, statement, *parameters))
+        if isinstance(rows, Exception):
+            raise SourceError(f"{type(rows).__name__}: {rows}") from rows
+        return list(rows)
+
+    async def close(self) -> None:
+        """Disconnect after the statement in progress, without waiting for it."""
+        self._call(self._disconnect).cancel()
+
+    def _call(self, function: Callable[[], object]) -> asyncio.Future[Any]:
+        answer = asyncio.get_running_loop().create_future()
+        self._requests.put((function, answer))
+        return answer
+
+
+def _serve(requests: _Requests, disconnect: Callable[[], None]) -> None:
+    for function, answer in iter(requests.get, None):
+        try:
+            outcome = function()
+        except Exception as error:  # noqa: BLE001  (`fetch` raises it)
+            outcome = error
+            with contextlib.suppress(Exception):
+                disconnect()
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            answer.get_loop().call_soon_threadsafe(_answer, answer, outcome)
+
+
+def _answer(answer: asyncio.Future[Any], outcome: object) -> None:
+    if not answer.cancelled():
+        answer.set_result(outcome)
