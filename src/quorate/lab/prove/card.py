@@ -116,9 +116,10 @@ class Card:
             return self.summary()
         _, schedule, story = next(iter(self.refuted.values()))
         width = max((len(place) for _, _, place, _ in story), default=0)
+        event_width = 240 if self.kind in ("race", "crash") else 100
         lines = [
             (f"  {at:7.2f} s" if at else "")
-            + f"  {process:<10} {place:<{width}}  {textwrap.shorten(event, 100, placeholder=' …')}"
+            + f"  {process:<10} {place:<{width}}  {textwrap.shorten(event, event_width, placeholder=' …')}"
             for at, process, place, event in story
         ]
         if len(lines) > _STORY_LINE_COUNT_MAX and self.kind != "race":

@@ -7,6 +7,7 @@ with a token that is no longer stored. What can be compared in none of these way
 
 import fnmatch
 import functools
+import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,6 +23,7 @@ _RETREAT_COUNT_MAX: Final = 20_000
 _NEIGHBOUR_COUNT: Final = 30
 # Chance does not give a text of this length twice.
 _UNIQUE_LENGTH: Final = 6
+_CONTEXT_LENGTH: Final = 15
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 _Filling: TypeAlias = list[tuple[str, Gap, str]]
@@ -345,4 +347,9 @@ def _sentence(surplus: list[Record], missing: list[_Expected], pairing: _Pairing
     own, right = ([one for one in record.fields if one[0] in paths] for record in (found, nearest.record))
     if own == right:
         return f"{text_of(own)} does not agree with the other uses of this id or token"
+    for index, ((path, text), (other_path, other)) in enumerate(zip(own, right, strict=False)):
+        # Two long texts, such as pages, may differ only far from their beginning.
+        if (start := len(os.path.commonprefix([text, other])) - _CONTEXT_LENGTH) > _CONTEXT_LENGTH:
+            own[index] = (path, f"…{text[start:]}")
+            right[index] = (other_path, f"…{other[start:]}")
     return f"{text_of(own)} instead of {text_of(right)}"

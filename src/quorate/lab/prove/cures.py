@@ -190,6 +190,7 @@ class _Advice:
             return f"the lock at {own[0].line} ends before the write; keep both in one transaction"
         if own and self._write.verb == "insert":
             return f"the lock at {own[0].line} does not cover new rows; in both, first lock a row that exists"
+        locks = [one for one in locks if one in own or any(one.own_access.images.values())]
         if locks and not any(one.verb == "lock" for one in self._writer):
             return f"take the lock of {locks[0].line} in {title_of(self._pair.second.actor)} too"
         if locks:

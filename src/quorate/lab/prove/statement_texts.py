@@ -34,19 +34,26 @@ def with_parameters(sql: str, values: Any, rules: LexicalRules) -> str:
 def shortened(sql: str) -> str:
     """Return a statement without quotes, long values and long lists, so that its condition stays visible."""
     tokens = Tokens(sql, POSTGRESQL)
+    has_one_table = "join" not in tokens.words
     for place, word in enumerate(tokens.words):
         space = " " if len(tokens.texts[place]) > len(word) else ""
         text = tokens.texts[place][-len(word) :]
         if word[0] == '"':
-            text = "" if tokens[place + 1] == "." else text[1:-1]
-        elif word == "." and tokens[place - 1].startswith('"'):
+            text = "" if has_one_table and tokens[place + 1] == "." else text[1:-1]
+        elif has_one_table and word == "." and tokens[place - 1].startswith('"'):
             text = ""
         elif word[-1] == "'" and len(word) > _VALUE_LENGTH_MAX:
             text = f"{text[: _VALUE_LENGTH_MAX // 2]}…'"
         tokens.texts[place] = space + text
     if tokens[0] == "select" and (end := tokens.find(["from"])) < len(tokens):
         if len(tokens.text(1, end)) > _COLUMNS_LENGTH_MAX:
-            return f"SELECT …{tokens.text(end)}"
+            tokens.texts[1:end] = [" …", *[""] * (end - 2)]
+        is_in_join_condition = False
+        for place in range(end, tokens.find(["where", "group", "order", "limit", "for"])):
+            if tokens[place] in ("on", "inner", "left", "right", "full", "join"):
+                is_in_join_condition = tokens[place] == "on"
+            if is_in_join_condition:
+                tokens.texts[place] = " ON …" if tokens[place] == "on" else ""
     elif tokens[0] in ("update", "insert"):
         end = tokens.find(["where", "values"])
         if len(head := tokens.text(0, end)) > _ASSIGNMENTS_LENGTH_MAX and end < len(tokens):
