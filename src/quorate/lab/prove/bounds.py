@@ -6,9 +6,57 @@ Source: Musuvathi and Qadeer, "Iterative Context Bounding for Systematic Testing
 """
 
 import heapq
+from collections import deque
 from collections.abc import Iterator, Sequence
 
 from quorate.lab.prove.orders import Move, Order, Orders, Sleepers
+
+
+class _Run:
+    """The steps of a run, and how they depend on each other."""
+
+    def __init__(self, moves: Sequence[Move]) -> None:
+        self._moves = moves
+        self._steps: dict[str, list[int]] = {}
+        # For each step: the earlier steps of other actors that conflict with it, and the one that has started or
+        # woken its actor, or -1.
+        self._rivals: list[set[int]] = []
+        self._wakers: list[int] = []
+        self._can_be_reordered = True
+        for index, move in enumerate(moves):
+            others = [n for n in range(index) if moves[n].actor != move.actor]
+            self._rivals.append({n for n in others if moves[n].access.conflicts_with(move.access)})
+            own = self._steps.setdefault(move.actor, [])
+            previous = own[-1] if own else -1
+            waker = max((n for n in others if n > previous and move.actor not in moves[n].ready), default=-1)
+            if own and waker >= 0 and previous not in self._rivals[waker]:  # it has waited, but not for a lock
+                self._can_be_reordered = False
+            self._wakers.append(waker)
+            own.append(index)
+        # The steps that conflict with a later one.
+        self.contested: set[int] = set().union(*self._rivals)
+
+    def reordered(self, beginning: Order) -> tuple[list[Move], set[int]] | None:
+        """Return an equivalent run with this beginning and no switch after it, with its contested steps; or None."""
+        if not self._can_be_reordered:
+            return None
+        left = {actor: deque(steps) for actor, steps in self._steps.items()}
+        done = {-1}
+        moves: list[Move] = []
+        contested = set()
+        actor = ""
+        while ready := tuple(one for one, steps in left.items() if steps and self._wakers[steps[0]] in done):
+            if len(moves) < len(beginning):
+                actor = beginning[len(moves)]
+            elif actor not in ready:
+                actor = min(ready, key=lambda one: left[one][0])
+            if actor not in ready or not self._rivals[left[actor][0]] <= done:
+                return None
+            done.add(index := left[actor].popleft())
+            if index in self.contested:
+                contested.add(len(moves))
+            moves.append(Move(actor, ready, self._moves[index].access))
+        return moves, contested
 
 
 class BoundedOrders:
@@ -17,22 +65,33 @@ class BoundedOrders:
     `Orders` cannot just stop at the limit: it may skip an order within the limit for an equivalent one beyond it.
     This search skips a switch before a step only if no run has a later step of another actor that conflicts with it.
     Then the same switch after that step gives the same outcome, and needs no further switch.
+
+    Many of the remaining orders only rearrange a run that was made. They need no run, but others branch off them.
     """
 
     def __init__(self, switch_count_max: int) -> None:
         self._switch_count_max = switch_count_max
         self._known: set[Order] = set()
         self._heap: list[tuple[int, Order]] = [(0, ())]
+        self._runs: list[_Run] = []
         self.is_cut = False
 
     def __iter__(self) -> Iterator[tuple[Order, Sleepers]]:
         while self._heap:
-            yield heapq.heappop(self._heap)[1], {}
+            beginning = heapq.heappop(self._heap)[1]
+            if known := next(filter(None, (run.reordered(beginning) for run in reversed(self._runs))), None):
+                self._branch(*known)
+            else:
+                yield beginning, {}
 
     def learn(self, _beginning: Order, moves: Sequence[Move]) -> None:
         """Plan the runs that branch off this one."""
+        run = _Run(moves)
+        self._runs.append(run)
+        self._branch(moves, run.contested)
+
+    def _branch(self, moves: Sequence[Move], contested: set[int]) -> None:
         order = tuple(move.actor for move in moves)
-        contested = [index for index in range(len(moves)) if _is_contested(moves, index)]
         switch_count = 0
         # After the last conflict, all orders are equivalent.
         for index, move in enumerate(moves[: max(contested, default=-1) + 1]):
@@ -51,11 +110,6 @@ class BoundedOrders:
             else:
                 self._known.add(order)
                 heapq.heappush(self._heap, (switch_count, order))
-
-
-def _is_contested(moves: Sequence[Move], index: int) -> bool:
-    move = moves[index]
-    return any(one.actor != move.actor and one.access.conflicts_with(move.access) for one in moves[index + 1 :])
 
 
 class RaceSearch:

@@ -263,8 +263,8 @@ class RowUse:
                 if key.parent == table and key.has_action and columns.intersection(targets or columns):
                     parents = either([row.values for row in old_rows])
                     children = self._carried(parents, table, child, zip(targets, key.columns, strict=False))
-                    yield child, children, {}
-                    if assigned or key.keeps_children:
+                    yield child, children, {}  # this covers SET NULL too, because NULL matches no filter
+                    if assigned or key.sets_default:
                         yield child, children, dict.fromkeys(key.columns)
 
     def _write(self, table: str, row: RowImage, columns: set[str]) -> None:

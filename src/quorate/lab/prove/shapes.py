@@ -51,9 +51,9 @@ class ParentKey(NamedTuple):
     parent: str
     # Empty for the primary key.
     parent_columns: tuple[str, ...]
-    # Whether a change of the parent changes the children, and whether a deletion leaves them in their table.
+    # Whether a change of the parent changes the children, and whether it can give them their default.
     has_action: bool
-    keeps_children: bool
+    sets_default: bool
 
 
 @dataclass
@@ -133,7 +133,7 @@ class TableShape:
                 others = _key_in(tokens, parent, end).columns if tokens[parent + 1] == "(" else ()
                 rest = {tokens[one] for one in tokens.level(parent + 1, end)}
                 has_action = "cascade" in rest or "set" in rest
-                self.parent_keys.append(ParentKey(key.columns, tokens.name(parent), others, has_action, "set" in rest))
+                self.parent_keys.append(ParentKey(key.columns, tokens.name(parent), others, has_action, "default" in rest))
                 continue
             self.unique_keys.append(key)
             if tokens[place] == "primary" and key.is_plain:

@@ -1,0 +1,74 @@
+"""`race` finds the same outcomes as it does if all statements conflict, and needs one order for unrelated requests."""
+
+import contextlib
+from functools import partial
+
+import pytest
+
+from quorate.lab.prove import race, requests
+from quorate.lab.prove.orders import Access
+from tests.contract.reduction.programs import CONTENT, Request, generate, perform
+
+pytestmark = [pytest.mark.slow, pytest.mark.real]
+
+
+def serve(database, request):
+    with contextlib.closing(database.connect()) as connection:
+        return [answer.seen for answer in perform(connection, request)]
+
+
+def assert_no_outcome_is_lost(database, program, path, monkeypatch):
+    def note(results):
+        assert all(isinstance(one, list) for one in results), results
+        with path.open("a") as file:
+            print(results, serve(database, Request([CONTENT.strip()])), file=file)
+
+    def outcomes():
+        path.write_text("")
+        card = race(*(partial(serve, database, one) for one in program.values()), invariant=note, ignore=["*"])
+        assert card.verdict == "held" or "no run has written" in card.obstacle, card
+        return set(path.read_text().splitlines())
+
+    search = requests.RaceSearch
+    monkeypatch.setattr(requests, "RaceSearch", lambda limit, **_: search(limit, has_invariant=False))
+    reduced = outcomes()
+    monkeypatch.setattr(Access, "sees", lambda one, other: bool(one.reads and other.reads))
+    assert reduced == outcomes(), program
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(1000, 1008))
+def test_generated_requests_lose_no_outcome(database, seed, tmp_path, monkeypatch):
+    calls = ["SELECT fill({id})"] * 3 if database.name == "postgresql" else []
+    assert_no_outcome_is_lost(database, generate(seed, calls), tmp_path / "outcomes", monkeypatch)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+@pytest.mark.parametrize(
+    "request_",
+    [
+        Request(["SELECT fill(2)", "UPDATE shelf SET code = 'c' WHERE id = 2"]),
+        Request(["WITH x AS (UPDATE shelf SET n = 2 RETURNING id) SELECT 1", "DELETE FROM shelf WHERE id = 2"]),
+        Request(["SELECT abs(1)", "SELECT count(*) FROM member"], "repeatable read"),
+    ],
+)
+def test_functions_and_early_snapshots_lose_no_outcome(database, request_, tmp_path, monkeypatch):
+    other = Request(["SELECT code FROM shelf WHERE n = 2 ORDER BY id", "INSERT INTO member VALUES ('a')"])
+    assert_no_outcome_is_lost(database, {"1": request_, "2": other}, tmp_path / "outcomes", monkeypatch)
+
+
+def test_requests_on_their_own_old_and_new_rows_need_one_order(database):
+    def request(number, code):
+        statements = [
+            f"SELECT tag FROM shelf s JOIN item i ON i.shelf = s.id WHERE code = '{code}' FOR UPDATE",
+            f"UPDATE shelf SET n = n + 1 WHERE id = {number}",
+            f"INSERT INTO shelf (code) VALUES ('new {code}') RETURNING id",
+            "INSERT INTO item (shelf) VALUES (LAST)",
+            "UPDATE item SET n = 1 WHERE shelf = LAST",
+            f"DELETE FROM item WHERE id = {number}",
+        ]
+        return partial(serve, database, Request(statements, "read committed"))
+
+    card = race(request(1, "a"), request(2, "b"), runs=3)
+    assert card.verdict == "held", card
