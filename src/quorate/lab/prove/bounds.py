@@ -8,6 +8,7 @@ Source: Musuvathi and Qadeer, "Iterative Context Bounding for Systematic Testing
 import heapq
 from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 from quorate.lab.prove.orders import Move, Order, Orders, Sleepers
 
@@ -35,6 +36,9 @@ class _Run:
             own.append(index)
         # The steps that conflict with a later one.
         self.contested: set[int] = set().union(*self._rivals)
+        # Tasks are numbered as they start, so the steps that start them must keep their order.
+        for earlier, later in pairwise(sorted({self._wakers[steps[0]] for steps in self._steps.values()})):
+            self._rivals[later].add(earlier)
 
     def reordered(self, beginning: Order) -> tuple[list[Move], set[int]] | None:
         """Return an equivalent run with this beginning and no switch after it, with its contested steps; or None."""

@@ -18,7 +18,7 @@ from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.outcomes import Outcome, Record, text_of
 from quorate.lab.prove.templates import Gap, Spans, Template
 
-_RETREAT_COUNT_MAX: Final = 20_000
+_RETREAT_COUNT_MAX: Final = 500
 # A repetition has its records in nearly the same order, so only this many are searched for the most similar one.
 _NEIGHBOUR_COUNT: Final = 30
 # Chance does not give a text of this length twice.
@@ -136,6 +136,7 @@ class _Pairing:
         self._spans = found.spans
         self._fixtures = fixtures
         self._renaming = _Renaming()
+        self._fill = functools.cache(self._fill_record)
         outlines: dict[tuple[int, ...], defaultdict[object, list[Record]]] = {}
         self._candidates: dict[_Expected, list[Record]] = {}
         for one in wanted:
@@ -150,26 +151,40 @@ class _Pairing:
         demands = Counter(id(self._candidates[one]) for one in wanted)
         supplies = {id(own): own for own in self._candidates.values()}
         is_possible = all(sum(self.surplus[one] for one in supplies[key]) >= n for key, n in demands.items())
-        if is_possible and self._search(ordered := self._connected_first(wanted)):
-            return
-        for one in ordered if is_possible else self._connected_first(wanted):
+        groups = self._connected(wanted)
+        rest = [one for group in groups for one in group]
+        if is_possible:
+            try:
+                if self._search(rest):
+                    return
+            except NoVerdict:  # it has tried to exchange equal groups, which cannot help
+                rest = [one for group in groups if not self._search(group) for one in group]
+        for one in rest:
             if not next(self._choices(one), False):
                 self.missing.append(one)
 
-    def _connected_first(self, wanted: list[_Expected]) -> list[_Expected]:
-        """Begin with records that leave few choices, and follow their ids, so that a wrong choice soon shows."""
+    def _connected(self, wanted: list[_Expected]) -> list[list[_Expected]]:
+        """Return the groups of records that share ids or tokens; large ones first, since a small one may fit in them.
+
+        Each begins with a record that leaves few choices, and follows its ids, so that a wrong choice soon shows.
+        """
         ranked = sorted(wanted, key=lambda one: (len(self._candidates[one]), -len(one.symbols)))
         users = defaultdict(list)
         for one in ranked:
             for symbol in one.symbols:
                 users[symbol].append(one)
-        ordered: dict[_Expected, None] = {}
-        waiting = ranked[::-1]
-        while waiting:
-            ordered[one := waiting.pop()] = None
-            for symbol in one.symbols:
-                waiting += reversed(users.pop(symbol, ()))
-        return list(ordered)
+        groups = []
+        seen = set()
+        for first in ranked:
+            group = []
+            waiting = [first]
+            while waiting:
+                if (one := waiting.pop()) not in seen:
+                    seen.add(one)
+                    group.append(one)
+                    waiting += [user for symbol in one.symbols for user in reversed(users.pop(symbol, ()))]
+            groups.append(group)
+        return sorted(filter(None, groups), key=len, reverse=True)
 
     def _search(self, wanted: list[_Expected]) -> bool:
         """Pair all or none, by backtracking. Raise NoVerdict if that takes too long."""
@@ -177,6 +192,8 @@ class _Pairing:
             return False
         chosen: list[Iterator[bool]] = []
         retreat_count = 0
+        surplus = self.surplus.copy()
+        size = len(self._renaming.forward)
         while len(chosen) < len(wanted):
             chosen.append(self._choices(last := wanted[len(chosen)]))
             while not next(chosen[-1], False):
@@ -184,7 +201,9 @@ class _Pairing:
                 if not chosen:
                     return False
                 retreat_count += 1
-                if retreat_count > _RETREAT_COUNT_MAX:
+                if retreat_count > _RETREAT_COUNT_MAX + len(wanted):
+                    self.surplus = surplus
+                    self._renaming.cut(size)
                     raise NoVerdict(
                         f"the new rows of {last.record.subject} are too alike to be paired with those of a serial "
                         "order; use fewer rows, or `ignore` them and use an invariant"
@@ -205,7 +224,7 @@ class _Pairing:
                 self.surplus[record] += 1
                 self._renaming.cut(size)
 
-    def _fill(self, one: _Expected, record: Record) -> _Filling | None:
+    def _fill_record(self, one: _Expected, record: Record) -> _Filling | None:
         filling: _Filling = []
         for place in one.templates:
             if (part := self._fill_text(one, place, record.fields[place // 2][place % 2])) is None:

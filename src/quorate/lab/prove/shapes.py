@@ -133,7 +133,9 @@ class TableShape:
                 others = _key_in(tokens, parent, end).columns if tokens[parent + 1] == "(" else ()
                 rest = {tokens[one] for one in tokens.level(parent + 1, end)}
                 has_action = "cascade" in rest or "set" in rest
-                self.parent_keys.append(ParentKey(key.columns, tokens.name(parent), others, has_action, "default" in rest))
+                self.parent_keys.append(
+                    ParentKey(key.columns, tokens.name(parent), others, has_action, "default" in rest)
+                )
                 continue
             self.unique_keys.append(key)
             if tokens[place] == "primary" and key.is_plain:
