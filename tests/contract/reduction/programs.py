@@ -118,7 +118,9 @@ def generate(seed, more_forms=()):
     for name, step_count in zip("123", rng.choice([(3, 3), (3, 3), (2, 4), (2, 2, 1)]), strict=False):
         own_level = level if step_count > 1 and rng.random() < 0.8 else ""
         statements = [
-            rng.choice(forms).format(id=rng.randint(1, 2), n=rng.randint(0, 2), code=rng.choice("abc"), tag=f"{name}{at}")
+            rng.choice(forms).format(
+                id=rng.randint(1, 2), n=rng.randint(0, 2), code=rng.choice("abc"), tag=f"{name}{at}"
+            )
             for at in range(step_count - 1 if own_level else step_count)
         ]
         program[name] = Request(statements, own_level)

@@ -8,7 +8,10 @@ import pytest
 
 from quorate.lab.prove import row_sets, statements
 from quorate.lab.prove.bounds import RaceSearch
+from quorate.lab.prove.id_flow import IdFlow
+from quorate.lab.prove.interleaving import Event
 from quorate.lab.prove.orders import Access, Move, still_asleep
+from quorate.lab.prove.points import Point
 from quorate.lab.prove.row_use import RowUse
 from quorate.lab.prove.shapes import TableShape
 from quorate.lab.prove.statements import Reading, Tables
@@ -62,12 +65,14 @@ class AllOrders:
         last_ids = dict.fromkeys(self.program, 1)
         order = ()
         moves = []
+        events = []
         while ready := self.ready.get(order):
             name = min(ready, key=lambda one: (one in sleepers, (one,) != order[-1:]))
             if len(order) < len(beginning):
                 name = beginning[len(order)]
             request = self.program[name]
-            text = request.steps[order.count(name)].replace("LAST", str(last_ids[name]))
+            step = request.steps[order.count(name)]
+            text = step.replace("LAST", str(last_ids[name]))
             order += (name,)
             answer = self.answers[order]
             reading = Reading.of(text, (), POSTGRESQL)
@@ -78,19 +83,25 @@ class AllOrders:
                 tables.learn_ids(reading, answer.rows)
             now, later = tables.accesses(reading, **options)
             endings[name].add(later)
+            point = Point("statement", step, now, bound_text=text)
+            point.own_access.add(now)
+            events.append(Event(name, point))
             if not request.level or answer.has_failed or text == "COMMIT":
                 now.add(endings[name])
                 endings[name] = Access()
             moves.append(Move(name, ready, now))
             if len(order) >= len(beginning):
                 sleepers = still_asleep(sleepers, moves[-1])
-        return order, moves
+        return order, moves, events
 
     def searched(self, switch_count_max=None):
-        search = RaceSearch(switch_count_max, has_invariant=False)
+        search = RaceSearch(switch_count_max)
         for beginning, sleepers in search:
-            order, moves = self.replay(beginning, sleepers)
-            search.learn(beginning, moves)
+            order, moves, events = self.replay(beginning, sleepers)
+            flow = IdFlow()
+            steady = [point for _, point, _ in events if "LAST" not in point.text]
+            flow.learn(steady, steady)
+            search.learn(beginning, moves, flow.compared(events))
             yield order
 
     def switch_count(self, order):
@@ -160,7 +171,7 @@ PLANTED = {
     "trigger": (skipping("trigger"), [READ], ["INSERT INTO sale VALUES (1)"]),
     "view": (skipping("view"), [WRITE], ["SELECT code FROM stock WHERE id = 5"]),
     "sequence": ((statements, "_SEQUENCE_CALLS", ()), *[["SELECT nextval('numbers')"]] * 2),
-    "order of ids": ((RaceSearch, "_observed", lambda *_: set()), [ADD.format("c"), FIVES], [ADD.format("d")]),
+    "order of ids": ((IdFlow, "compared", lambda *_: set()), [ADD.format("c"), FIVES], [ADD.format("d")]),
     "changed value": (
         (row_sets.KnownRows, "find", no_memory),
         [WRITE, "UPDATE shelf SET code = 'c' WHERE id = 1"],

@@ -29,8 +29,8 @@ def assert_no_outcome_is_lost(database, program, path, monkeypatch):
         assert card.verdict == "held" or "no run has written" in card.obstacle, card
         return set(path.read_text().splitlines())
 
-    search = requests.RaceSearch
-    monkeypatch.setattr(requests, "RaceSearch", lambda limit, **_: search(limit, has_invariant=False))
+    # This invariant compares no ids.
+    monkeypatch.setattr(requests._Proof, "_compared_ids", lambda proof, trace: proof._id_flow.compared(trace.events))
     reduced = outcomes()
     monkeypatch.setattr(Access, "sees", lambda one, other: bool(one.reads and other.reads))
     assert reduced == outcomes(), program

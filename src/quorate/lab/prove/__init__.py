@@ -11,7 +11,10 @@ Plain functions have no awaits. Their statements and calls are their points:
 points        finds them; statements says what each may touch; stand_ins adds those in memory; escapes refuses the rest
 stage         a simulated node with the fixtures of the test; forks gives each run a copy of it
 interleaving  one run of requests and their tasks; orders chooses the next one
-requests      `race` and `crash`; outcomes compares runs; cures explains a race
+bounds        limits the switches of the orders; id_flow says where the order of new ids matters
+row_use       the rows of a statement, from the keys of tables (shapes) and the values that rows can have (row_sets)
+requests      `race` and `crash`; cures explains a race, with statement_texts; card_page shows it
+outcomes      what a run leaves, opened by decoding; comparison judges it, and templates finds its ids, tokens and times
 real          lets them use a real PostgreSQL and Redis; patching hooks into their drivers
 deliveries    the tasks of other queues, which celery_tasks and django_tasks take from their libraries
 threaded      gives the same points to the plain handlers and steps of a trial

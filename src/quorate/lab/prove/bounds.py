@@ -119,14 +119,11 @@ class BoundedOrders:
 class RaceSearch:
     """Yields the beginning of each run, and its sleepers. Call `learn` after each run.
 
-    Two inserts into one table take their ids in some order. The other order gives the same outcome with other ids,
-    unless something compares the ids, as ORDER BY id does. Only an invariant can do that, or a step that depends on
-    both inserts. So inserts do not conflict until a run has such a step; then the search begins again.
+    Inserts do not conflict until a run may have compared their ids; see `IdFlow`. Then the search begins again.
     """
 
-    def __init__(self, switch_count_max: int | None, *, has_invariant: bool) -> None:
+    def __init__(self, switch_count_max: int | None) -> None:
         self._switch_count_max = switch_count_max
-        self._has_invariant = has_invariant
         self._ordered: set[str] = set()
         self._begin()
 
@@ -143,30 +140,13 @@ class RaceSearch:
         while planned := next(self._planned, None):
             yield planned
 
-    def learn(self, beginning: Order, moves: Sequence[Move]) -> None:
-        """Plan the runs that follow from this one."""
-        if observed := self._observed(moves) - self._ordered:
-            self._ordered |= observed
+    def learn(self, beginning: Order, moves: Sequence[Move], compared: set[str]) -> None:
+        """Plan the runs that follow from this one, in which the ids of some sequences may have been compared."""
+        if not compared <= self._ordered:
+            self._ordered |= compared
             if beginning:
                 self._begin()
                 return
         for move in moves:
             move.access.writes |= move.access.draws & self._ordered
         self._orders.learn(beginning, moves)
-
-    def _observed(self, moves: Sequence[Move]) -> set[str]:
-        """Return the sequences from which some step may have seen the ids of two actors."""
-        if self._has_invariant:
-            return {name for move in moves for name in move.access.draws}
-        # For each step, the sequences and actors of the draws that it depends on.
-        known: list[set[tuple[str, str]]] = []
-        latest: dict[str, set[tuple[str, str]]] = {}
-        for move in moves:
-            own = {(name, move.actor) for name in move.access.draws} | latest.get(move.actor, set())
-            for earlier, draws in zip(moves, known, strict=False):
-                may_have_started_it = move.actor not in latest and move.actor not in earlier.ready
-                if not draws <= own and (may_have_started_it or move.access.sees(earlier.access)):
-                    own |= draws
-            known.append(own)
-            latest[move.actor] = own
-        return {name for own in latest.values() for name, one in own for same, two in own if name == same and one < two}

@@ -7,7 +7,6 @@ with a token that is no longer stored. What can be compared in none of these way
 
 import fnmatch
 import functools
-import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -269,7 +268,7 @@ class Comparison:
         self.left_out: set[str] = set()
         self.loose: defaultdict[str, set[str]] = defaultdict(set)
         self._patterns = [form for one in patterns for form in (one, f"{one}[. ]*")]
-        self._is_ignored = functools.cache(lambda name: any(fnmatch.fnmatchcase(name, one) for one in self._patterns))
+        self.is_ignored = functools.cache(lambda name: any(fnmatch.fnmatchcase(name, one) for one in self._patterns))
         self._tokens: set[str] = set()
         values = defaultdict(list)
         for record in fixtures:
@@ -282,8 +281,8 @@ class Comparison:
             return outcome
         visible: Outcome = Counter()
         for (subject, fields), count in outcome.items():
-            if not self._is_ignored(subject):
-                kept = tuple(one for one in fields if not self._is_ignored(subject + one[0]))
+            if not self.is_ignored(subject):
+                kept = tuple(one for one in fields if not self.is_ignored(subject + one[0]))
                 visible[Record(subject, kept)] += count
         return visible
 
@@ -368,7 +367,8 @@ def _sentence(surplus: list[Record], missing: list[_Expected], pairing: _Pairing
         return f"{text_of(own)} does not agree with the other uses of this id or token"
     for index, ((path, text), (other_path, other)) in enumerate(zip(own, right, strict=False)):
         # Two long texts, such as pages, may differ only far from their beginning.
-        if (start := len(os.path.commonprefix([text, other])) - _CONTEXT_LENGTH) > _CONTEXT_LENGTH:
+        same_count = next((at for at, letter in enumerate(text) if other[at : at + 1] != letter), len(text))
+        if (start := same_count - _CONTEXT_LENGTH) > _CONTEXT_LENGTH:
             own[index] = (path, f"…{text[start:]}")
             right[index] = (other_path, f"…{other[start:]}")
     return f"{text_of(own)} instead of {text_of(right)}"

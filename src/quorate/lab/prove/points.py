@@ -65,9 +65,9 @@ class Point:
     # What it does, such as "select" or "update", and to which tables or keys.
     verb: str = ""
     subjects: set[str] = field(default_factory=set)
-    # For a statement: its text with its parameters, its access without the end of its transaction, and whether that
-    # transaction is still open after it.
+    # Its text with all its parameters or arguments, if those are known.
     bound_text: str = ""
+    # For a statement: its access without the end of its transaction, and whether that is still open after it.
     own_access: Access = field(default_factory=Access)
     is_in_transaction: bool = False
     is_serializable: bool = False
@@ -174,7 +174,7 @@ class Points(contextlib.ExitStack):
         self._transactions: dict[object, _Transaction] = {}
         self.wrap(dbapi.Cursor, "execute", self._execute)
         for name in ("executemany", "executescript"):
-            self.wrap(dbapi.Cursor, name, lambda call, cursor, text, *_: self._execute(call, cursor, text))
+            self.wrap(dbapi.Cursor, name, lambda call, cursor, text, *_: self._execute(call, cursor, text, None))
         self.wrap(
             Database, "_run", lambda call, sql, text: call() if _is_joined(sql) else self._statement(call, sql, text)
         )
@@ -277,7 +277,8 @@ class Points(contextlib.ExitStack):
                 self.tables.learn_ids(reading, [cursor._next_row, *rest])
             return result
 
-        return self._statement(run, cursor.connection, text, reading, with_parameters(text, values, rules))
+        bound_text = "" if values is None else with_parameters(text, values, rules)
+        return self._statement(run, cursor.connection, text, reading, bound_text)
 
     def _close(self, call: Callable[[], T], sql: Any) -> T:
         if sql._refusal is None and sql._file in self._transactions and not _is_joined(sql):
@@ -365,6 +366,7 @@ class Points(contextlib.ExitStack):
         if keys:
             point.text = " ".join([args[0].decode().removeprefix("QUORATE."), *dict.fromkeys(names)])
         point.verb = "write" if point.verb == "write" else verb
+        point.bound_text += repr(args)
         point.subjects.update(names)
         point.committed.update(keys if verb == "write" else ())
         return call()

@@ -20,6 +20,7 @@ from quorate.lab.prove.comparison import Comparison, Observation, Reference
 from quorate.lab.prove.cures import crash_cure, explain, find_race, shown, title_of
 from quorate.lab.prove.fixtures import Fixtures
 from quorate.lab.prove.forks import Missing, NoVerdict, in_child
+from quorate.lab.prove.id_flow import IdFlow
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
 from quorate.lab.prove.orders import Order
 from quorate.lab.prove.outcomes import Outcome
@@ -177,6 +178,7 @@ class _Proof:
         self._comparison = Comparison(scenario.ignore, self._stage.before)
         # The serial orders that have run, by their beginnings.
         self._references: dict[Order, Reference] = {}
+        self._id_flow = IdFlow()
         self._left_out: set[str] = set()
         self._notes: set[str] = set()
         self._has_effect, self._ending = False, ""
@@ -210,7 +212,7 @@ class _Proof:
         return card
 
     def _race(self, plan: Plan | None) -> None:
-        orders = RaceSearch(self._scenario.switches, has_invariant=bool(self._scenario.invariant))
+        orders = RaceSearch(self._scenario.switches)
         serial = self._serial_orders()
         for beginning, sleepers in orders if plan is None else [plan[:2]]:
             trace = self._run(Plan(beginning, sleepers))
@@ -220,9 +222,14 @@ class _Proof:
                 self._explain(trace, wrong)
                 return
             if plan is None:
-                orders.learn(beginning, trace.moves)
+                orders.learn(beginning, trace.moves, self._compared_ids(trace))
         if orders.is_cut:
             self._card._switch_count_max = self._scenario.switches
+
+    def _compared_ids(self, trace: Trace) -> set[str]:
+        if self._scenario.invariant:  # it can see all of them
+            return {name for move in trace.moves for name in move.access.draws}
+        return self._id_flow.compared(trace.events)
 
     def _explain(self, trace: Trace, wrong: dict[str, str]) -> None:
         units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
@@ -252,6 +259,7 @@ class _Proof:
                 "the code takes another path some seconds later, or with other random numbers; "
                 'fix that choice in the test, or use an invariant with ignore=["*"]'
             )
+        self._id_flow.learn(trace.points, repeated.points)
         self._references[beginning] = self._comparison.reference([self._observe(trace), self._observe(repeated)])
         return trace
 
@@ -331,7 +339,7 @@ class _Proof:
         self._notes |= trace.notes
         self._left_out |= trace.left_out
         for kind, _, name in (record.subject.partition(" ") for record in trace.outcome - self._stage.before):
-            if kind in _COUNTED_ONLY and name:
+            if kind in _COUNTED_ONLY and name and not self._comparison.is_ignored(f"{kind} {name}"):
                 self._left_out.add(f"{_COUNTED_ONLY[kind]} {name}")
         self._has_effect |= (
             any(one.committed or one.kind == "outside" or one.verb == "write" for one in trace.points)

@@ -1,7 +1,9 @@
 """Makes points of the calls that stay in memory: those of stand-ins, of mocks, and of Django's local cache."""
 
+import contextlib
 import functools
 import inspect
+import pickle
 import pkgutil
 import sys
 from collections import Counter
@@ -64,12 +66,15 @@ class StandIns:
         access = Access(writes={"mocks"} if mock.side_effect or mock._mock_wraps else set())
         return self._points.visit(Point("outside", f"calls the mock {name}", access), run)
 
-    def _use_cache(self, method: str, call: Callable[[], T], cache: Any, key: object = "", *_: object) -> T:
+    def _use_cache(self, method: str, call: Callable[[], T], cache: Any, key: object = "", *values: object) -> T:
         name = f"cache {cache.make_key(key)}"
         point = Point("call", f"cache.{method} {key}", Access({"cache", name}), verb="read", subjects={str(key)})
         if method not in ("get", "has_key"):
             point.verb, point.committed = "write", {b"cache"}
             point.access.writes.add(name)
+        if values:
+            with contextlib.suppress(Exception):  # the cache will raise the same
+                point.bound_text = repr(pickle.dumps((key, values[0])))
         if key == "":  # it clears the cache, or has passed its key by name
             point.access.writes.add("cache")
         return self._points.visit(point, call)

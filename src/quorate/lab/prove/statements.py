@@ -31,6 +31,7 @@ _ANY_ROWS: Final = "rows of any table"
 _DATABASE_LOCK: Final = "the database lock"
 _LOCKING: Final = ("for update", "for share", "for key share", "for no key update")
 _SEQUENCE_CALLS: Final = ("nextval", "setval", "pg_nextval", "pg_setval")
+_LAST_ID_CALLS: Final = ("currval", "lastval", "last_insert_rowid")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
 _ENDINGS: Final = ("commit", "rollback", "abort", "release")
 # With these, a change of the schema lets later statements reach tables that they do not name.
@@ -212,6 +213,8 @@ class Tables:
         if not is_understood and (reading.verb != "script" or ";" in reading.words):
             self.forget()
             self._is_outdated |= not reading.words.isdisjoint(_REWIRING)
+        if reading.target and not reading.words.isdisjoint(_LAST_ID_CALLS):  # it writes an id that its text lacks
+            now.writes.add(ALL_TABLES)
         if reading.verb == "lock" and reading.tree is None:  # LOCK TABLE also stops readers
             now.writes.add(ALL_TABLES)
         if not is_query:

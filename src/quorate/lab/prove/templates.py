@@ -12,13 +12,13 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 # In a repetition, the ids of each table are higher by a multiple of this that no other table has.
 ID_SHIFT: Final = 1_000
 
-_TIME: Final = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d++)?(?:Z|[+-]\d\d(?::?\d\d)?)?"
+ISO_TIME: Final = r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d++)?(?:Z|[+-]\d\d(?::?\d\d)?)?"
 _FRACTION: Final = r"(?<![^\W_])\d++\.\d++(?:e-?\d++)?\b"
 # How `row_record` writes an id that the fixtures do not have.
 _NEW_ID: Final = r"<new (?P<table>[^<>]+) (?P<id>\d+)>"
 _IN_TOKEN: Final = r"[\w+/=-]"
 _PIECE: Final = re.compile(
-    rf"{_NEW_ID}|{_TIME}|{_FRACTION}|(?:(?!{_TIME}|{_FRACTION}){_IN_TOKEN})++|\\[nrt]|.", re.DOTALL
+    rf"{_NEW_ID}|{ISO_TIME}|{_FRACTION}|(?:(?!{ISO_TIME}|{_FRACTION}){_IN_TOKEN})++|\\[nrt]|.", re.DOTALL
 )
 _WORD: Final = re.compile(r"[^\W_]++|.")
 # Django's token for a new password is the same within a second, so equal ones say nothing.
@@ -97,7 +97,7 @@ class Template:
             yield from (f"<new {table} ", Gap("id", marks[0]["id"], r"(\d+)", f"ids {shift or table}"), ">")
         elif len(set(texts)) == 1:
             yield texts[0]
-        elif any(re.fullmatch(f"{_TIME}|{_FRACTION}", text) for text in texts):
+        elif any(re.fullmatch(f"{ISO_TIME}|{_FRACTION}", text) for text in texts):
             yield self._gap(texts)
         else:
             words = [_WORD.findall(text) for text in texts]
@@ -118,7 +118,7 @@ class Template:
             if all(self._is_on_time(first, text, spans, clock) for text, spans in runs)
         )
         if clocks:
-            return Gap("time", first, rf"({_TIME}|\d+(?:\.\d+)?)", clocks=clocks)
+            return Gap("time", first, rf"({ISO_TIME}|\d+(?:\.\d+)?)", clocks=clocks)
         shortest = min(map(len, texts))
         if all(text.isdecimal() for text in texts):
             shift, rest = divmod(int(texts[-1]) - int(first), ID_SHIFT)
@@ -131,7 +131,7 @@ class Template:
             if _RESET_TOKEN.fullmatch(first):
                 return Gap("unknown", first, pattern)
             return Gap("token", first, pattern, "tokens")
-        return Gap("unknown", first, rf"({_TIME}|[\w+/=.-]*)")
+        return Gap("unknown", first, rf"({ISO_TIME}|[\w+/=.-]*)")
 
 
 def _trimmed(lists: Sequence[list[str]]) -> tuple[str, list[str], str]:
@@ -151,7 +151,7 @@ def _trimmed(lists: Sequence[list[str]]) -> tuple[str, list[str], str]:
 def _seconds_of(text: str) -> float | None:
     """Read a time, or a number of seconds, milliseconds, microseconds or nanoseconds since 1970."""
     try:
-        if re.fullmatch(_TIME, text):
+        if re.fullmatch(ISO_TIME, text):
             moment = dt.datetime.fromisoformat(text)
             return moment.replace(tzinfo=moment.tzinfo or dt.UTC).timestamp()
         number = float(text)

@@ -202,7 +202,7 @@ class Links:
             return None
         link.has_lazy_cursor |= read.verb == "declare"
         subjects = {read.target} if read.target else self.points.tables.of(read)
-        point = Point("statement", text, verb=read.verb, subjects=subjects)
+        point = Point("statement", text, verb=read.verb, subjects=subjects, bound_text=text)
         point.is_serializable = link.keeps_snapshot and (link.is_serializable or link.asked_level() == "serializable")
         if is_wide:
             point.access.writes.add(ALL_TABLES)
