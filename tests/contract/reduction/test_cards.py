@@ -1,7 +1,7 @@
 """Verdicts about times and ids, and what the card says, on both databases."""
 
 import contextlib
-import random
+import secrets
 import warnings
 from functools import partial
 
@@ -85,7 +85,7 @@ def test_ids_are_not_ordered_by_a_common_row_without_them(database):
 def test_check_shows_the_limit_and_what_is_left_out_without_failing(database):
     def draw(query, _):
         return [query("SELECT nextval('numbers')") for _ in range(2)], query(
-            f"INSERT INTO member VALUES ('{random.random()}')"
+            f"INSERT INTO member VALUES ('{secrets.randbits(50) / 7}')"
         )
 
     with warnings.catch_warnings(record=True, action="error") as shown:

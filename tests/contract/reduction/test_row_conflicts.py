@@ -163,7 +163,7 @@ FIVES = "SELECT code FROM shelf WHERE n = 5 ORDER BY id"
 DELETE = "DELETE FROM shelf WHERE id = 1"
 PLANTED = {
     "phantom": ((row_sets.RowFilter, "matches", no_phantoms), [FIVES], [ADD.format("c")]),
-    "unique key": (without("unique_keys"), *[["INSERT INTO seat (id) VALUES (3)"]] * 2),
+    "unique key": (without("unique_keys"), *([f"INSERT INTO seat (id, n) VALUES (3, {n})"] for n in (1, 2))),
     "partial index": (skipping("index"), *([f"UPDATE seat SET is_taken = true WHERE id = {n}"] for n in (1, 2))),
     "expression": (skipping("index"), *([f"INSERT INTO member VALUES ('{name}')"] for name in "aA")),
     "foreign key": (without("parent_keys"), [DELETE], ["INSERT INTO loan VALUES ('a', 'x')"]),

@@ -33,7 +33,12 @@ def title_of(actor: str) -> str:
 
 def shown(point: Point) -> str:
     """Return the text of a point with its parameters, and without the long lists of an ORM."""
-    text = shortened(point.bound_text or point.text) if point.kind == "statement" else _key_name(point.text)
+    if point.kind == "statement":
+        text = shortened(point.bound_text or point.text)
+    elif point.bound_text.startswith(point.text) and "\\x" not in point.bound_text:  # a command that people can read
+        text = _key_name(point.bound_text)
+    else:
+        text = _key_name(point.text)
     return textwrap.shorten(text, _WIDTH, placeholder=" …")
 
 
@@ -236,8 +241,8 @@ class _Advice:
         )
 
     def _for_key(self) -> Iterator[str]:
-        used = (self._own_write or self._write).text
-        if not used.lower().startswith(_ATOMIC_CALLS) and "NX" not in used.upper().split():
+        used = self._own_write or self._write
+        if not used.text.lower().startswith(_ATOMIC_CALLS) and "NX" not in used.bound_text.upper().split():
             present = {one.text.partition(" ")[0] for one in self._reader}
             calls = [f"{name}()" for name in ("cache.add", "cache.incr") if name not in present]
             yield f"use one atomic call, such as {', '.join([*calls, 'a script'])} or db.run()"

@@ -20,7 +20,7 @@ from quorate.client import RemoteExecutor
 from quorate.common.sql_errors import CommitUnknown
 from quorate.kernel.errors import TimedOut, UsageError
 from quorate.lab.prove.orders import Access
-from quorate.lab.prove.statement_texts import with_parameters
+from quorate.lab.prove.statement_texts import command_text, with_parameters
 from quorate.lab.prove.statements import Reading, Tables
 from quorate.sim import _is_own_code, _running_incarnation
 from quorate.sql import Database, dbapi
@@ -366,7 +366,7 @@ class Points(contextlib.ExitStack):
         if keys:
             point.text = " ".join([args[0].decode().removeprefix("QUORATE."), *dict.fromkeys(names)])
         point.verb = "write" if point.verb == "write" else verb
-        point.bound_text += repr(args)
+        point.bound_text += f"{command_text(args)} "
         point.subjects.update(names)
         point.committed.update(keys if verb == "write" else ())
         return call()

@@ -1,6 +1,7 @@
 """Statements as a card shows them, and the precautions against races that they already take."""
 
 import contextlib
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.lab.prove.statements import Reading
@@ -29,6 +30,11 @@ def with_parameters(sql: str, values: Any, rules: LexicalRules) -> str:
             pieces += [sql[copied : mark.start], literal(value if is_plain else str(value))]
             copied = mark.end
     return "".join([*pieces, sql[copied:]])
+
+
+def command_text(arguments: Sequence[bytes]) -> str:
+    """Return a command with all its arguments."""
+    return " ".join(repr(bytes(one))[2:-1] for one in arguments)
 
 
 def shortened(sql: str) -> str:

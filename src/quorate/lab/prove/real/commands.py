@@ -22,6 +22,7 @@ from quorate.lab.prove.real.keeper import Keeper
 from quorate.lab.prove.real.kept_keys import Usage
 from quorate.lab.prove.real.kept_rows import PATIENCE_S
 from quorate.lab.prove.real.links import Links, is_ready
+from quorate.lab.prove.statement_texts import command_text
 from quorate.sim import _outside, _running_incarnation
 
 _Command: TypeAlias = list[bytes]
@@ -241,6 +242,7 @@ def _point_of(effective: list[tuple[_Command, Usage]]) -> Point:
             point.verb = "write"
             point.committed.update(usage.keys)
     point.text = "; ".join(texts)
+    point.bound_text = "; ".join(command_text(command) for command, _ in effective)
     return point
 
 
