@@ -36,7 +36,7 @@ _CRASH: Final = "crash"
 _ASIDE: Final = "damaged"
 _REPLICATED: Final = (
     *("identity.json", "log", "state", "has-state", "founding", "groups", "routing.json", "first-release.json"),
-    "commits",
+    *("commits", "commits.synced"),
     "extent",  # last: without the log it counts as damage, so the next start completes an interrupted move
 )
 _FORMAT: Final = 4

@@ -54,7 +54,12 @@ _SIGHTING_SPAN: Final = seconds(5)
 """A founder that greeted longer ago may have its own directory back."""
 _SUPERSEDED: Final = (
     "the cluster no longer accepts this data directory, which is damaged or outdated. If the node has run without its "
-    f"volume, the current directory is hidden below the mount point: unmount the volume to get it back. {REMEDY}"
+    f"volume, the current directory is hidden below the mount point: move it from there onto the volume. {REMEDY}"
+)
+_COVERED: Final = (
+    "nodes {} were rebuilt, but no longer have the rebuilt data. If you have mounted volumes since, the data on them "
+    "is outdated: do not restore from it. Stop each such node, and move the directory from below its mount point onto "
+    "its volume"
 )
 _OF_REMOVED: Final = -2
 """The directory of a removed node in greetings. It gets no more entries, so only a greeting can tell it."""
@@ -218,6 +223,17 @@ class Founding:
         info.cluster_id = "" if self.cluster_id is None else f"{mark}{self.cluster_id:x}"
         if (refusal := self.refusal) is not None:
             info.leader, info.lacks_quorum, info.why_no_leader = None, False, refusal
+        elif info.leader is None and (covered := self._covered_nodes()):
+            info.repairs.append(_COVERED.format(covered))
+
+    def _covered_nodes(self) -> list[NodeId]:
+        """Return the absent members that have asked for an admission after they had got one."""
+        links = self._context.links
+        return [
+            node
+            for node, (directory, _at) in sorted(self.petitions.items())
+            if node in links.admissions and 0 < links.admissions[node].directory != directory and not links.is_up(node)
+        ]
 
     def look(self) -> None:
         """Remind the members that should connect to this node. A founder only does so to learn of its removal."""

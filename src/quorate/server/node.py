@@ -341,6 +341,8 @@ class Node:
         self.links.flush()
         await self.links.stop()
         await self._checkpoints.close()
+        if self._splits is not None:
+            await self._splits.close()
         for part in self.parts.values():
             await part.close()
         if self._context is not None:

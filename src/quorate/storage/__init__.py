@@ -31,7 +31,7 @@ from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
 from quorate.storage.scan import Cut, Log, Segment, read_all, verify_segment
-from quorate.storage.small_files import replace_all
+from quorate.storage.small_files import replace_all, replace_in_background
 from quorate.storage.table import Table
 from quorate.storage.volatile import MemoryDisk
 from quorate.storage.wal import WriteAheadLog

@@ -40,6 +40,7 @@ class Bed(SimCluster):
         super().__init__(world, node_count=voters + others, founder_count=voters, **options)
         self._storage = replace(self._storage, scrub_interval_s=scrub_s)
         self.on_started = lambda node: node.on_look.append(node.check_invariants)
+        self.watches_splits = True
         self.is_damaged = lambda _node: True
         for host in self.hosts:
             host.start(self._main)

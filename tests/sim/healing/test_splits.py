@@ -20,10 +20,6 @@ pytestmark = pytest.mark.slow
 
 
 class Watching(Bed):
-    async def _main(self, env):
-        self.watches_splits = True
-        await super()._main(env)
-
     def files(self, node):
         disk = self.host_of(node).disk
         return {name: bytes(disk.open(name, create=False).cache) for name in disk.names("")}
@@ -38,7 +34,7 @@ def running(*args, **options):
         yield Watching(world, *args, scrub_s=1, group_count=1, **options)
 
 
-def split(bed, key):
+def split(bed, key, end=lambda host: host.crash()):
     """Leave the first leader with the only copy of a key, and return it with another node."""
     intact = bed.leader()
     reset, behind = (node for node in (1, 2, 3) if node != intact)
@@ -47,7 +43,7 @@ def split(bed, key):
     bed.wait(2)
     bed.ask(intact, "SET", key, "paid")
     bed.wait(0.3)
-    bed.host_of(intact).crash()
+    end(bed.host_of(intact))
     bed.put_back(reset, snapshot)
     bed.host_of(behind).restart()
     bed.wait(2)

@@ -54,7 +54,11 @@ class Reset:
                 host.restart()
         self._write(intact.node, "order", dice.below(60))
         self._write(intact.node, _ORDER, 1)
-        intact.crash()
+        if dice.chance(0.5):
+            self._world.run_for(milliseconds(2_500))  # until `commits` is synced
+            intact.power_cut()
+        else:
+            intact.crash()
         reset.wipe()
         reset.disk.install(snapshot)
         reset.restart()

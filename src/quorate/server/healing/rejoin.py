@@ -104,7 +104,8 @@ class Rejoin:
         elif len(floors) == len(self._groups) and not self._founding.floors:
             log.warning(
                 "node %d is rebuilt in %s, and its earlier directory is now outdated. If its volume is not mounted, "
-                "mount it on one node at a time, wait until `quorate status` shows no repair, and set storage.mount",
+                "stop the node, move this directory onto the volume, and set storage.mount. A mount over this "
+                "directory hides the current data, so then mount it on one node at a time, and wait for each repair",
                 self._node,
                 self._context.config.data,
             )

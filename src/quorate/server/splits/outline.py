@@ -10,11 +10,25 @@ from xxhash import xxh3_64_intdigest
 from quorate.protocols.ordering import Entry
 
 _SAMPLED_BYTES_MAX: Final = 4096
+_DENSE_COUNT: Final = 8
+_SAMPLES_PER_SPAN: Final = 4
 
 
 def sample_of(entry: Entry) -> int:
     """Return a checksum of the beginning of an entry, which has its origin and time."""
     return xxh3_64_intdigest(entry.payload[:_SAMPLED_BYTES_MAX], seed=len(entry.payload))
+
+
+def _is_landmark(index: int, parted_index: int) -> bool:
+    """Return whether to sample an entry, if a peer was last lost at another index.
+
+    A leader that is resumed from an image of its memory continues its term, so only samples show that split. It begins
+    near the index at which each side has lost a peer, and both may have compacted their logs when they meet again. So
+    all entries right after that index are sampled, and then four for each doubling of the distance. These are multiples
+    of powers of two, so both sides choose the same ones even if they count from different indexes.
+    """
+    power_of_two = index & -index
+    return index - parted_index <= _DENSE_COUNT * power_of_two
 
 
 class Span(msgspec.Struct, array_like=True):
@@ -30,7 +44,7 @@ class Outline(msgspec.Struct, array_like=True):
 
     # Ascending, one for each term.
     spans: list[Span] = []
-    # Checksums by index, of the first command of each span. They tell two leaders with the same term apart.
+    # Checksums by index, of the first command of each span and of landmarks. They tell two logs of one term apart.
     samples: dict[int, int] = {}
     # When the node has learned of the last entry. It is only shown to the operator.
     time_s: int = 0
@@ -50,8 +64,8 @@ class Outline(msgspec.Struct, array_like=True):
         else:
             self.spans.append(Span(term, index, index))
 
-    def extend(self, entries: Sequence[Entry]) -> bool:
-        """Add committed entries. Return whether that has done more than to lengthen the last span."""
+    def extend(self, entries: Sequence[Entry], parted_index: int = 0) -> bool:
+        """Add committed entries. Return whether they have the first entry or the first command of a term."""
         is_news = False
         for entry in entries:
             if entry.index <= self.end[1]:
@@ -61,10 +75,14 @@ class Outline(msgspec.Struct, array_like=True):
             if entry.payload and next(reversed(self.samples), 0) < self.spans[-1].first:
                 self.samples[entry.index] = sample_of(entry)
                 is_news = True
+            elif entry.payload and _is_landmark(entry.index, parted_index):
+                self.samples[entry.index] = sample_of(entry)
         return is_news
 
     def shorten(self, span_count_max: int) -> None:
-        """Forget the oldest terms."""
+        """Forget the oldest terms and samples."""
+        for index in list(self.samples)[: -_SAMPLES_PER_SPAN * span_count_max]:
+            del self.samples[index]
         if len(self.spans) > span_count_max:
             del self.spans[:-span_count_max]
             self.samples = {index: one for index, one in self.samples.items() if index >= self.spans[0].first}

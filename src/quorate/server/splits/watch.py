@@ -13,7 +13,7 @@ from quorate.protocols.ordering import Entry
 from quorate.protocols.raft import AppendEntries, Raft, RequestVote
 from quorate.replication import Kind, Links
 from quorate.server.splits.outline import Outline, sample_of
-from quorate.server.splits.outline_file import LogKey, read_outlines, write_outlines
+from quorate.server.splits.outline_file import LogKey, OutlineWriter, read_outlines
 from quorate.store import Caller, NodeInfo, ReplyError
 
 log = logging.getLogger("quorate.healing")
@@ -77,6 +77,9 @@ class SplitWatch:
         self._members = members
         self._logs: dict[LogKey, _Log] = {}
         self._stored = read_outlines(env.disk, links.directory)
+        self._writer = OutlineWriter(env, links.directory)
+        # The end of each log when it was added, or a peer was last lost.
+        self._parted: dict[LogKey, int] = {}
         self._peers: dict[NodeId, _Peer] = {}
         # The logs that have grown since the last look.
         self._grown: dict[LogKey, None] = {}
@@ -96,12 +99,14 @@ class SplitWatch:
             outline = Outline()
         outline.reach(snapshot.epoch, snapshot.index)
         self._logs[key] = _Log(name, raft, outline)
+        self._parted[key] = outline.end[1]
         self._announce(key)
 
     def remove(self, key: LogKey) -> None:
         """Cease to follow a log. It may be added again, with a snapshot."""
         if key in self._logs:
             self._stored[key] = self._logs.pop(key).outline
+            del self._parted[key]
 
     def note(self, key: LogKey, entries: Sequence[Entry]) -> None:
         """Take committed entries, before anything is sent that depends on them."""
@@ -112,11 +117,11 @@ class SplitWatch:
             return
         outline.time_s = self._env.clock.wall_ns() // SECOND
         self._grown[key] = None
-        if outline.extend(entries):
+        if outline.extend(entries, self._parted[key]):
             self._announce(key)
         if self._urgent_count:
             self._urgent_count -= 1
-            self._save()
+            self._save(is_urgent=True)
 
     def admits(self, key: LogKey, message: Message) -> bool:
         """Return False for a message that would undo a committed entry. Losing a message is always safe."""
@@ -149,12 +154,17 @@ class SplitWatch:
                 count_max = _RANGE_TERM_COUNT_MAX if range_id else _GROUP_TERM_COUNT_MAX
                 self._logs[group, range_id].outline.shorten(count_max)
         if grown:
-            self._save()
+            self._save(is_urgent=False)
+        self._writer.look()
 
-    def _save(self) -> None:
+    async def close(self) -> None:
+        """Wait for the files. The node has stopped."""
+        await self._writer.close()
+
+    def _save(self, *, is_urgent: bool) -> None:
         if self._members():
             outlines = self._stored | {key: one.outline for key, one in self._logs.items()}
-            write_outlines(self._env.disk, self._links.directory, outlines)
+            self._writer.write(outlines, is_urgent=is_urgent)
 
     # -- peers --------
 
@@ -167,6 +177,7 @@ class SplitWatch:
 
     def _on_lost(self, _node: NodeId) -> None:
         self._urgent_count = _URGENT_COMMIT_COUNT
+        self._parted = {key: one.outline.end[1] for key, one in self._logs.items()}
 
     def _announce(self, key: LogKey) -> None:
         for node in self._links.peer_directories():
@@ -174,11 +185,14 @@ class SplitWatch:
             self._compare(node, [key])
 
     def _send(self, to: NodeId, keys: Iterable[LogKey], *, is_first: bool = False) -> None:
-        """Send outlines with samples at the ends of both logs, which show a split in the middle of a term too."""
+        """Send outlines with samples at the ends of both logs. After a split, add those that show it to the peer."""
         outlines = {}
         for key in keys:
             own, theirs = self._logs[key], self._peers[to].outlines.get(key, Outline())
-            outlines[key] = own.sampled([own.outline.end[1], theirs.end[1]])
+            indexes = [own.outline.end[1], theirs.end[1]]
+            if key in self._peers[to].splits:
+                indexes += theirs.samples
+            outlines[key] = own.sampled(indexes)
         self._links.send(to, Kind.OUTLINES, _REPORTS.encode(_Report(outlines, is_first)))
 
     def _on_report(self, sender: NodeId, payload: bytes) -> None:
