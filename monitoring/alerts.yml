@@ -210,17 +210,20 @@ groups:
           runbook: docs/runbook.md#quoratebackupforked
       - alert: QuorateBackupStale
         expr: >-
-          time() - max by (job) (max_over_time(quorate_backup_time_seconds[7d])) > 26 * 3600
+          time() - max by (job) (max_over_time((quorate_backup_time_seconds < time() + 900)[7d:5m])) > 26 * 3600
+          or max by (job) (quorate_backup_time_seconds) > time() + 900
+          or max by (job) (quorate_backup_log_time_seconds) > time() + 900
           or time() - max by (job) (quorate_backup_log_time_seconds) > 900 < 7 * 24 * 3600
           or max by (job) (quorate_backup_problems) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The last backup is older than 26 hours, the log is not archived or has a gap, or a prune fails.
+          summary: The last backup is older than 26 hours or dated in the future, the log is not archived or has a gap, or a prune fails.
           runbook: docs/runbook.md#quoratebackupstale
       - alert: QuorateRestoreUntested
         expr: >-
           time() - max by (job) (quorate_restore_test_time_seconds) > 9 * 24 * 3600
+          or max by (job) (quorate_restore_test_time_seconds) > time() + 900
           or (max by (job) (quorate_backup_time_seconds offset 9d) unless on (job) quorate_restore_test_time_seconds)
         for: 5m
         labels: {severity: ticket}

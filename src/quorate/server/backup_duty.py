@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from quorate.kernel import NodeId
+from quorate.kernel import MILLISECOND, NodeId
 from quorate.kernel.errors import QuorateError
 from quorate.server.backup_writer import FORKED, fork_report
 from quorate.server.config import Backups
@@ -38,6 +38,7 @@ _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
 _LEAVING_S_MAX: Final = 8.0
 _REST_S: Final = 30.0
+_AHEAD_MS_MAX: Final = 900_000
 _DATE_MS_MAX: Final = 1 << 47
 
 
@@ -179,6 +180,8 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     info.restorable_ms = max(backup_ms, log_ms)
     facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
     facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
+    if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
+        info.backup_problems.append("the last backup or log is dated in the future, so its age is unknown")
     if settings.repository:
         facts += [f"taken by node {keeper}"] if (keeper := _number(members, _KEEPER)) else []
         facts += [] if settings.key else ["not encrypted"]
