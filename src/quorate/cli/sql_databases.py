@@ -18,6 +18,7 @@ from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
 from quorate.runtime import encryption
+from quorate.sql.files import checked_file, copy_database
 from quorate.sqlcore import TYPED_MARK
 
 Opener: TypeAlias = Callable[..., sql.Database]
@@ -125,6 +126,26 @@ def copy_csv(open_: Opener, path: Path, table: str, dialect: str | None, **optio
     echo(f"copied {count:,} row{'s' * (count != 1)} from {path} into the table {table}")
 
 
+def _replace_by_file(database: sql.Database, path: Path, report: Callable[[int, int], object]) -> None:
+    from quorate.sql import _undo
+
+    with checked_file(path) as source:
+        try:
+            if not size_bytes(database):
+                copy_database(source, database, report)
+                return
+            notes = _undo.replace_database(source, database, report).notes
+        except sqlite3.DatabaseError as cause:
+            # SQLite also calls a schema corrupt if it needs a function of the application.
+            if getattr(cause, "sqlite_errorcode", 0) != sqlite3.SQLITE_CORRUPT:
+                raise
+            copy_database(source, database, report)
+            echo(f"warning: ids may repeat, because their positions cannot be read: {cause}", err=True)
+            return
+    for note in ("ids and sequences continue; waiting jobs may refer to rows that are gone", *notes):
+        echo(f"note: {note}", err=True)
+
+
 def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
     """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
     database = for_copy(open_, must_exist=not imports)
@@ -148,7 +169,12 @@ def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: s
                 if imports
                 else encryption.encrypting(path, keys, replaces=replace) as plain
             ):
-                (sql.import_file if imports else sql.export_file)(database, plain, replace=replace, progress=report)
+                if not imports:
+                    sql.export_file(database, plain, replace=replace, progress=report)
+                elif replace:
+                    _replace_by_file(database, plain, report)
+                else:
+                    sql.import_file(database, plain, replace=replace, progress=report)
         except KeyboardInterrupt as cause:
             echo(f"interrupted: {database.name if imports else path} is either unchanged or complete", err=True)
             raise typer.Exit(130) from cause

@@ -4,6 +4,7 @@ import ast
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
@@ -17,7 +18,8 @@ from quorate.sql.csv_sheets import Sheet, columns_named, line_error
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
-from quorate.sqlcore import SchemaEntry, quoted
+from quorate.sql.undo.positions import advance_to, read_positions
+from quorate.sqlcore import SchemaEntry, folded, quoted
 
 # For a new table, in this order.
 _DECLARATIONS: Final = {
@@ -237,6 +239,29 @@ def _insert(connection: Any, table: str, columns: list[ColumnDefinition], values
     return int(connection.execute(f"INSERT INTO {quoted(table)} {rows}", [*given.values()]).rowcount)
 
 
+@contextmanager
+def _emptied(connection: Any, name: str, given: list[str], report: Callable[[str], object]) -> Iterator[None]:
+    """Delete all rows, for a block that inserts the given columns. SQLite would give the ids of a plain key again."""
+
+    def keep_ids() -> None:
+        with connection._using() as engine:
+            for note in advance_to(engine, used):
+                report(f"note: {note}")
+
+    with connection._using() as engine:
+        used = read_positions(engine)
+    connection.execute(f"DELETE FROM {quoted(name)}")
+    position = used.ids.get(folded(name))
+    if position is None or position.table.alias is None or position.table.is_autoincrement:
+        yield
+    elif position.table.alias.name in given:
+        yield
+        keep_ids()  # this changes the table only if the file lacks the highest id
+    else:
+        keep_ids()
+        yield
+
+
 def import_csv(
     connection: Any,
     path: Path,
@@ -278,7 +303,7 @@ def import_csv(
     count = 0
     connection.execute("PRAGMA foreign_keys = ON")
     connection.execute("BEGIN IMMEDIATE")
-    with connection:
+    with connection, ExitStack() as replacement:
         if table is None:
             pairs = zip(content.columns, content.declarations, strict=True)
             declared = (f"{quoted(one.name)} {kind}".rstrip() for one, kind in pairs)
@@ -288,7 +313,7 @@ def import_csv(
             for child, key in catalog.referrers(name):
                 if key.on_delete not in {"no action", "restrict"} and child.name != table.name:
                     raise UsageError(f"--replace would also change {child.name!r}; delete the rows with SQL first")
-            connection.execute(f"DELETE FROM {quoted(name)}")
+            replacement.enter_context(_emptied(connection, name, [one.name for one in content.columns], report))
         if table and any(child.name == table.name for child, _ in catalog.referrers(name)):
             connection.execute("PRAGMA defer_foreign_keys = ON")  # a row may come before its parent
         for line, values in content.rows:

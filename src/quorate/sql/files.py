@@ -34,6 +34,8 @@ def import_file(
 ) -> None:
     """Make the database a copy of an SQLite file, in one transaction. The file is checked first.
 
+    The copy has the positions of ids that the file has. `quorate sql --import --replace` continues the present ones.
+
     Raises:
         UsageError: the file is not a sound SQLite database, or the database has tables and `replace` is not set.
     """
@@ -42,6 +44,14 @@ def import_file(
     _check_no_transaction(sql)
     if not replace and not is_empty(sql):
         raise UsageError("the database is not empty; give --replace (replace=True) to overwrite it")
+    with checked_file(path) as source:
+        copy_database(source, sql, progress)
+
+
+@contextmanager
+def checked_file(path: Path) -> Iterator[dbapi.Connection]:
+    """Yield the database that an import of a file copies. Raise UsageError unless it is sound."""
+    _check_header(path)
     with ExitStack() as stack:
         with _reading(path):
             source = _opened(stack, path)
@@ -50,7 +60,7 @@ def import_file(
                 raise UsageError(f"{path} is a mirror, which lacks the constraints of its database; import an export")
             if source.table_exists("main", "_quorate_schema"):
                 source = _restored(stack, source, path)
-        copy_database(dbapi.Connection(source), sql, progress)
+        yield dbapi.Connection(source)
 
 
 def export_file(

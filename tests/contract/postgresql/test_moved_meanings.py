@@ -116,3 +116,10 @@ def test_a_key_that_is_not_valid_does_not_excuse_another_one(shell, source, ours
     ours("""CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE child (a int REFERENCES t, b int);
         ALTER TABLE child ADD FOREIGN KEY (b) REFERENCES t NOT VALID""")
     assert "rows of child refer to rows that t lacks" in str(shell("--import", url).exception)
+
+
+def test_a_replacement_gives_no_number_twice(shell, source, ours):
+    url = source("CREATE TABLE t (id serial PRIMARY KEY, invoice serial); INSERT INTO t DEFAULT VALUES")
+    for number in (2, 3):
+        check(shell("--import", url, "--replace"))
+        assert ours("INSERT INTO t DEFAULT VALUES RETURNING id, invoice") == [(number, number)]

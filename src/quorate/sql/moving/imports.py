@@ -18,6 +18,7 @@ from quorate.sql.moving.table_loads import CREATE_PROGRESS, TableLoad, writing
 from quorate.sql.moving.their_schema import row_sources, stored_functions, their_blueprint
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition
+from quorate.sql.undo.positions import advance_to, read_positions
 from quorate.sqlcore import TYPED_SOURCE, Tokens, quoted
 
 _CACHE_KIB: Final = 65_536
@@ -63,7 +64,7 @@ def import_postgresql(
             for load in loads:
                 counts[load.table.name] = count = load.run(server)
                 report.note(f"{load.table.name}: {count:,} rows, verified")
-            _finish(plan, database, report)
+            _finish(plan, database, report, replace=replace)
         except BaseException:
             place = next((f" in {load.table.name}" for load in loads if load.table.name not in counts), "")
             report.note(f"the import has stopped{place}, and the database is incomplete; the same command resumes it")
@@ -174,7 +175,7 @@ def _unfit_values(
         yield from (f"{what} (rows: {count:,})" for what, count in zip(tests, counts, strict=True) if count)
 
 
-def _finish(plan: Blueprint, database: Database, report: MoveReport) -> None:
+def _finish(plan: Blueprint, database: Database, report: MoveReport, *, replace: bool) -> None:
     """Check the foreign keys, also of tables that only the target has, and move the sequences."""
     with writing(database) as engine:
 
@@ -193,9 +194,13 @@ def _finish(plan: Blueprint, database: Database, report: MoveReport) -> None:
                     raise DatabaseError(
                         f"rows of {table.name} refer to rows that {parent} lacks; delete or correct them"
                     )
+        used = read_positions(engine)
         for column, row in plan.positions_in(target):
             if row.name:
                 sequences.move(run, row.name, row.last, row.is_called)
             elif column and "sqlite_sequence" in catalog.by_name:
                 sequences.set_last_id(run, column[0], row.last - (not row.is_called))
+        if replace:  # waiting jobs may refer to the replaced rows
+            called = {name: row for name, row in used.sequences.items() if row.is_called and not row.cycles}
+            advance_to(engine, used._replace(sequences=called))
         run(f"DROP TABLE {PROGRESS_TABLE}")

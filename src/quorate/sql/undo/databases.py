@@ -85,7 +85,7 @@ def keeping_turn(database: Database) -> Iterator[None]:
         file.session.stop_writing()
 
 
-def replace_database(source: Database, target: Database, progress: Progress | None = None) -> Replacement:
+def replace_database(source: dbapi.Connection, target: Database, progress: Progress | None = None) -> Replacement:
     """Make the target a copy of the source in one transaction, except that its ids and sequences continue.
 
     SQLite commits a copy of pages by itself, so the positions are set beforehand, in a temporary file. The turn is
@@ -98,7 +98,7 @@ def replace_database(source: Database, target: Database, progress: Progress | No
             with snapshot(target), target._using() as engine:
                 used = read_positions(engine)
                 noted = noted_ids(engine)
-            count = later_commit_count(source, target)
+            count = later_commit_count(source, target) if isinstance(source, Database) else None
             with staged._using() as engine:
                 notes = [*_unmatched(read_positions(engine), used), *advance_to(engine, used)]
                 reserve_ids(engine, used, noted)
