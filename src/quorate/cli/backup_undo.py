@@ -5,7 +5,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from quorate.sql import Database, _undo
 
 _Names = list[str] | None
+
+_QUICK_ROW_COUNT_MAX: Final = 50_000
 
 
 @for_clients
@@ -135,7 +137,10 @@ def _undo_rows(
             return
         if (count := _undo.later_commit_count(past, present)) is not None:
             echo(f"later commits: {count:,}; this discards only their changes to the rows above")
+        row_count = sum(plan.counts.total() for plan in plans)
+        if row_count > _QUICK_ROW_COUNT_MAX:
+            echo(f"warning: other writers wait for all {row_count:,} rows, and may time out; --where splits the undo")
         if is_confirmed or _ask():
             for note in _undo.apply_plans(present, plans):
                 echo(f"note: {note}")
-            echo(f"rows undone: {sum(plan.counts.total() for plan in plans):,}; ids and sequences continue")
+            echo(f"rows undone: {row_count:,}; ids and sequences continue")

@@ -6,6 +6,8 @@ import shutil
 import signal
 import time
 
+import pytest
+
 import quorate.sync
 from quorate import backups
 from quorate.runtime.encryption import KeyRing
@@ -111,9 +113,11 @@ def refused_deletes(drill, _leader):
 
 def unreadable_objects(drill, _leader):
     """No block of the earlier backups can be read, as in cold storage."""
-    names = backups.open_objects(drill.repository).names("blocks")
+    objects = backups.open_objects(drill.repository)
+    names = objects.names("blocks")
     drill.bucket.deny("s3:GetObject", [f"*{name}" for name in names])
-    drill.operate(f"backup verify {drill.repository}", 1)
+    with pytest.raises(OSError, match="403"):
+        objects.read(f"blocks/{names[0]}")
     drill.reload("backups", every="5s")
     wait_for_backups(drill, 2)
 

@@ -136,9 +136,9 @@ class Drill:
         self.reload("backups", repository=str(repository), key=str(self.key), log_every="2s", test_every="")
         self.wait(lambda status: status["restorable_ms"], "backup")
 
-    def operate(self, line, status=0):
+    def operate(self, line):
         """Run a command, as a person would."""
-        return run(self.cluster, line, status)
+        return run(self.cluster, line)
 
     def until(self, is_so, what):
         return self.cluster.wait(lambda: time.sleep(0.5) or is_so(), what, 150)
