@@ -33,6 +33,8 @@ HOLD: Final = seconds(10)
 DOWNTIME_MAX: Final = seconds(7 * 86_400)
 """A start that is later than this after the last entry is handled as a jump."""
 
+_LEAP: Final = seconds(3_600)
+_DOUBT: Final = seconds(86_400)
 _ASK_INTERVAL: Final = seconds(1)
 _VOTE_LIFETIME: Final = seconds(4)
 _TIME_MS_MAX: Final = 1 << 50
@@ -91,6 +93,7 @@ class TrustedClock:
         self._set_at: int = now
         self._held_until: int = now
         self._ask_at: int = now
+        self._doubted_until: int = now
         self._is_followed = True
         self._is_behind_log = self._is_outvoted = self._had_quorum = False
 
@@ -121,6 +124,11 @@ class TrustedClock:
         """How far the wall clock is ahead of the trusted time; 0 if it is trusted."""
         self.wall_ns()
         return self._wall_offset_ns - self._offset_ns
+
+    @property
+    def has_leapt(self) -> bool:
+        """Whether the trusted time has jumped ahead by over an hour within the last day. Deletions that can wait do."""
+        return self.now() < self._doubted_until
 
     def _on_jump(self, step_ns: int, now: int) -> None:
         log.warning("node %d: the wall clock has jumped by %+.1f s", self._node, step_ns / SECOND)
@@ -225,6 +233,8 @@ class TrustedClock:
             return  # the noise of a measurement
         if chosen_ns < self._offset_ns - TOLERANCE:
             self._left_offset_ns = self._offset_ns
+        elif chosen_ns > self._offset_ns + _LEAP:
+            self._doubted_until = now + _DOUBT
         self._offset_ns = chosen_ns
 
     def problem(self) -> str | None:

@@ -38,6 +38,8 @@ class Tick(Call, frozen=True, gc=False, tag=True):
     wall_ns: int
     # Whether it was compared with the clocks of the cluster. If so, stamps that are far ahead return to it.
     is_checked: bool = False
+    # Whether it may be far ahead. If so, tombstones and hints stay.
+    is_doubted: bool = False
 
 
 class PeerUp(Call, frozen=True, gc=False, tag=True):

@@ -228,12 +228,13 @@ class Leaderless(Machine):
                 self._on_wall_clock(wall_ns)
                 for request in requests:
                     self._on_request(request)
-            case calls.Tick(wall_ns, is_checked):
+            case calls.Tick(wall_ns, is_checked, is_doubted):
                 self._on_wall_clock(wall_ns)
                 if is_checked and self.stamper.return_to(wall_ns):
                     self.hints.guests.clear()  # their dots also begin at the time of a stamp
-                self._cells.purge()
-                self.hints.maybe_expire()
+                if not is_doubted:
+                    self._cells.purge()
+                    self.hints.maybe_expire()
                 for peer in self.owners.peers if self.owners.is_refilling else ():
                     self.owners.tell(peer)  # it answers if it has a later topology
             case calls.PeerUp(node):

@@ -179,7 +179,8 @@ class LeaderlessReplica(KeyspacePart):
 
     def _tick(self) -> None:
         if not self._is_stopped and not self.context.failed.done():
-            self._call(Tick(self.context.clock.wall_ns(), self.context.clock.is_checked))
+            clock = self.context.clock
+            self._call(Tick(clock.wall_ns(), clock.is_checked, is_doubted=clock.has_leapt or not clock.is_checked))
             if self.listing is not None:
                 self.listing.look()
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Transaction
+from quorate.client import Transaction, store_time_ms
 from quorate.common.keys import prefix_end
 from quorate.kernel.errors import Denied, DiskFull
 from quorate.services.workflows.history import RunInfo, Status
@@ -88,9 +88,11 @@ class Sweep:
                     await records.db.execute("HSET", key, "cursor", cursor, *(("complete", 1) * is_first_end))
             if not cursor or (is_complete and not fault_count):
                 break
-        if expired := list(expired_slots(state, records.now())):
+        if any(expired_slots(state, records.now())):
             with contextlib.suppress(*CANNOT_WRITE):
-                await records.db.execute("HDEL", key, *expired)
+                now_ms = await store_time_ms(records.db, key + b":")  # this client's clock may be ahead
+                if expired := list(expired_slots(state, now_ms / 1000)):
+                    await records.db.execute("HDEL", key, *expired)
 
     async def _step(self, cursor: bytes) -> tuple[bytes, int, int]:
         """Check a page of keys. Return the next cursor (empty at the end), and the numbers of runs and of faults."""

@@ -2,6 +2,8 @@
 
 Collectors need no lock. Each removal expects the records on which it relies, so it is refused if another collector or
 a restore has changed them. Time decides only when a page goes: a reader or writer that is too slow gets an error.
+So that one wrong clock causes no such errors for the others, a client compares its clock with that of the store before
+it removes pages or leaves a note, and when it finds a record from the future.
 
 A collector sleeps until the oldest record is due. If that record is gone by then, another collector is at work, and
 this one only looks again much later. So one client does the work, and another takes over when it stops.
@@ -15,8 +17,8 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from quorate.env import restarted
-from quorate.kernel import SECOND, marks
-from quorate.kernel.errors import Denied, QuorateError
+from quorate.kernel import MILLISECOND, SECOND, marks
+from quorate.kernel.errors import Denied, DiskFull, QuorateError
 from quorate.sql.databases.keys import Unexpected, Write, span_of
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import turn_name
@@ -29,6 +31,7 @@ KEEP_S: Final = 60.0
 READ_S_MAX: Final = 6 * 3600
 """After this time a transaction no longer keeps replaced pages, so that a forgotten one cannot fill the disks."""
 _ROUNDS_PER_KEEP: Final = 12
+_CLOCK_ERROR_MS_MAX: Final = 5_000
 _RECORD_COUNT: Final = 128
 _DELETE_COUNT: Final = 512
 _NOTE_COUNT_MAX: Final = 10_000
@@ -61,6 +64,8 @@ class Collector:
         # The key of the oldest record after the last round, if there was one, and the time for the next round.
         self._oldest: bytes | None = None
         self._next_round_ns: int = self._now()
+        # The monotonic time and `wall_ms` at the last correction of the clock.
+        self._checked: tuple[int, int] | None = None
         # Two rounds at once would refuse each other's removals, and `drop` would stop early.
         self._collecting = asyncio.Lock()
 
@@ -108,15 +113,34 @@ class Collector:
             return max(wait_s, self.keep_s / 2)
         if before is None and wait_s > 0:
             return wait_s
-        await self.collect(self.keep_s)
-        return await self._find_oldest()
+        await self._check_clock()
+        if await self.collect(self.keep_s):
+            return await self._find_oldest()
+        self._oldest = None
+        return self.keep_s
 
     async def _find_oldest(self) -> float:
         """Note the oldest record, and return the time before which none is due."""
         rows = await self._pages.keys.scan(*span_of(self._pages.layout.records), 1)
         self._oldest = rows[0][0] if rows else None
         age_ms = self._pages.wall_ms() - decode(rows[0][1], Record).wall_ms if rows else 0
+        if age_ms < -_CLOCK_ERROR_MS_MAX:
+            await self._check_clock()
         return self.keep_s - max(0, age_ms) / 1000
+
+    async def _check_clock(self) -> None:
+        """Correct the clock, unless that was done recently and it has not jumped since."""
+        if self._checked is not None:
+            at_ns, wall_ms = self._checked
+            passed_ms = (self._now() - at_ns) // MILLISECOND
+            if (
+                passed_ms < self.keep_s * 1000
+                and abs(self._pages.wall_ms() - wall_ms - passed_ms) < _CLOCK_ERROR_MS_MAX
+            ):
+                return
+        with contextlib.suppress(Denied, DiskFull):  # the removals may still be allowed
+            await self._pages.correct_clock()
+        self._checked = (self._now(), self._pages.wall_ms())
 
     @restarted
     async def _note_often(self) -> None:
@@ -126,6 +150,8 @@ class Collector:
             slow = [sequence for age_s, sequence in ages if self.keep_s / 6 < age_s < READ_S_MAX]
             if slow or self._has_note:
                 marks.hit("sql: a slow reader left a note")
+                with contextlib.suppress(QuorateError):
+                    await self._check_clock()
                 note = encode(ReaderNote(self._pages.wall_ms(), min(slow, default=0)))
                 self._has_note = bool(slow)
                 with contextlib.suppress(QuorateError):

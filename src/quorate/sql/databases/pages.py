@@ -5,7 +5,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
-from quorate.client import Database
+from quorate.client import Database, store_time_ms
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.databases.keys import Keys, repeated
 from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
@@ -39,6 +39,8 @@ class Pages(BlockIndex):
         self.renewals = Renewals()
         self.owner: object = None
         self._last = _NO_HEAD
+        # How far this client's clock was behind the time of the store, when they were last compared.
+        self._behind_ms = 0
 
     def new_tag(self) -> bytes:
         """Return a tag for a commit."""
@@ -46,7 +48,12 @@ class Pages(BlockIndex):
 
     def wall_ms(self) -> int:
         """Return the time for records. A wrong clock can make pages go too early or too late, but nothing else."""
-        return self.db.executor.env.clock.wall_ns() // 1_000_000
+        return self.db.executor.env.clock.wall_ns() // 1_000_000 + self._behind_ms
+
+    async def correct_clock(self) -> None:
+        """Make `wall_ms` agree with the store."""
+        time_ms = await store_time_ms(self.db, self.layout.prefix)
+        self._behind_ms += time_ms - self.wall_ms()
 
     async def read_head(self) -> Head:
         """Return the current version."""
