@@ -3,9 +3,9 @@
 import asyncio
 import contextlib
 import contextvars
-import functools
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
@@ -158,6 +158,7 @@ class _Shift:
     def __init__(self, worker: Worker, name: bytes, held: Held) -> None:
         self._worker = worker
         self._queue = worker.queue
+        self._key = worker.queue.key
         self._db = worker.queue.db
         self._name = name
         self._held = held
@@ -165,7 +166,7 @@ class _Shift:
         # The handlers that run, by job and step.
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         self._jobs: dict[tuple[int, int], Job[Any]] = {}
-        self._acknowledgements = Acknowledgements(self._db, self._queue.key, held)
+        self._acknowledgements = Acknowledgements(self._db, self._key, held)
         # A step that acknowledges a job also takes the next one for its place. But the first may still call functions
         # after its commit. Until then it is in `_ending`, and the next one is in `_next` with what starts it.
         self._ending: dict[tuple[int, int], None] = {}
@@ -335,10 +336,11 @@ class _Shift:
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
                 is_first = delivery.id in first_ids
-                self._next[delivery.id, step] = functools.partial(
-                    self._run_job, delivery, step, taken_at, is_first=is_first
-                )
-            self._fill_places()
+                if len(self._tasks) < self._worker.concurrency:
+                    work = self._run_job(delivery, step, taken_at, is_first=is_first)
+                    self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
+                else:
+                    self._next[delivery.id, step] = partial(self._run_job, delivery, step, taken_at, is_first=is_first)
             await asyncio.sleep(0)
         if self._next:
             self._loop.call_later(_NEXT_S_MAX, self._give_back, list(self._next))
@@ -376,7 +378,7 @@ class _Shift:
         self._number += 1
         epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
         step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
-        args = [b"QUORATE.QSTEP", self._queue.key, msgspec.msgpack.encode(step)]
+        args = [b"QUORATE.QSTEP", self._key, msgspec.msgpack.encode(step)]
         if self._queue.limits:
             args = [b"QUORATE.QLIMITSTEP", *args[1:], msgspec.msgpack.encode(self._queue.limits)]
         # After a failure they stay like this until the next step, which follows without a call.
@@ -398,7 +400,7 @@ class _Shift:
         return taken
 
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float, *, is_first: bool) -> None:
-        acknowledgement = (b"QUORATE.QACK", self._queue.key, self._name, delivery.id, step)
+        acknowledgement = (b"QUORATE.QACK", self._key, self._name, delivery.id, step)
 
         def begin() -> Transaction:
             tx = work_transaction(self._db, self._held)
@@ -449,8 +451,9 @@ class _Shift:
                 last._tx.leave()
         del self._tasks[delivery.id, step]
         is_place_offered = self._is_expected or (delivery.id, step) in self._ending
-        self._ending.pop((delivery.id, step), None)
-        self._fill_places()
+        if self._ending or self._next:
+            self._ending.pop((delivery.id, step), None)
+            self._fill_places()
         if last and last._is_acknowledged and is_place_offered and self._worker.concurrency:
             return
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
@@ -518,7 +521,7 @@ class _Shift:
         if not self._worker._is_overseen:
             calls.overseer = None
         elif calls.overseer is not None:
-            calls.hang_key, calls.held = messages.hang_key(self._queue.key, b"%d" % job.id), self._held
+            calls.hang_key, calls.held = messages.hang_key(self._key, b"%d" % job.id), self._held
         if (timeout_s := self._worker.timeout_s) is None:
             async with calls:
                 return await with_rows(self._worker.handler(job))
@@ -556,7 +559,7 @@ class _Shift:
         return data
 
     def _keep_result(self, tx: Transaction, job_id: int, data: bytes) -> None:
-        key = messages.result_key(self._queue.key, job_id)
+        key = messages.result_key(self._key, job_id)
         if len(data) > PAYLOAD_BYTES_MAX:
             data = self._queue.payloads.store(tx, data, keep_ms=self._queue.keep_results_ms)
         tx.execute("QUORATE.PUT", key, data, "TTL", self._queue.keep_results_ms)
