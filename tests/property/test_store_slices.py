@@ -1,4 +1,4 @@
-"""A command gives the same results in slices as in one piece, whatever the node does in the pauses."""
+"""In format 4, a command gives the same results in slices as in one piece, whatever the node does in the pauses."""
 
 import asyncio
 import random
@@ -17,7 +17,9 @@ PAGES = PageLimits(whole_count_max=3, cell_count_max=4)
 
 
 def make(**limits):
-    return KeyValueStore(MemoryBase(), Limits(system_database=15, pages=PAGES, cache_bytes_max=1, **limits))
+    store = KeyValueStore(MemoryBase(), Limits(system_database=15, pages=PAGES, cache_bytes_max=1, **limits))
+    store.set_initial_format(4)
+    return store
 
 
 def words(line, key=None):

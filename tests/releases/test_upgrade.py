@@ -214,6 +214,13 @@ async def finalize(cluster, rollout, previous):
     await until(lambda: " is up" in (cluster.directory / "3.log").read_text().rpartition(refusal)[2])
 
 
+async def require_long_script(cluster, db, run_count):
+    await db.execute("EVAL", "for n = 1, 30000 do redis.call('INCR', KEYS[1]) end", 1, "long")
+    first, *others = [await db.executor.ask_node(cluster.redis[node], [b"QUORATE.GET", b"long"]) for node in (1, 2, 3)]
+    assert others == [first, first]
+    assert int(first[0]) == 30_000 * run_count
+
+
 async def roll_once(cluster, rollout, db, previous):
     """A node that has led with the new version is rolled back; then all are upgraded."""
     await roll(cluster, rollout, db, ROOT, 1)
@@ -225,13 +232,11 @@ async def roll_once(cluster, rollout, db, previous):
     await finalize(cluster, rollout, previous)
 
 
-async def roll_within_one_format(cluster, rollout, db, previous):
-    """Each version leads the other and is killed as the leader. There is nothing to finalize."""
+async def roll_with_killed_leaders(cluster, rollout, db, previous):
+    """Each version leads the other and is killed as the leader. Both run a long script in place until the end."""
     await roll(cluster, rollout, db, ROOT, 1)
-    assert await cluster.versions() == [
-        f"version {RELEASES[FORMAT]} (node 2 3); format {FORMAT}",
-        f"version {quorate.__version__} (node 1); format {FORMAT}",
-    ]
+    await require_refusal_to_finalize(cluster, db)
+    await require_long_script(cluster, db, 1)
     for node in (1, 2):
         await db.executor.admin([b"TRANSFER", b"%d" % node])
         await cluster.serve()
@@ -239,6 +244,8 @@ async def roll_within_one_format(cluster, rollout, db, previous):
         await cluster.serve()
         await roll(cluster, rollout, db, ROOT, 3)
     await roll(cluster, rollout, db, ROOT, 1, 2)
+    await finalize(cluster, rollout, previous)
+    await require_long_script(cluster, db, 2)
 
 
 async def roll_often(cluster, rollout, db, previous):
@@ -262,7 +269,7 @@ async def roll_often(cluster, rollout, db, previous):
 @pytest.mark.parametrize(
     ("commit", "old_format", "change_versions"),
     [
-        (FOURTH, 4, roll_within_one_format),
+        (FOURTH, 4, roll_with_killed_leaders),
         (THIRD, 3, roll_once),
         (SECOND, 2, roll_once),
         pytest.param(THIRD, 3, roll_often, marks=pytest.mark.soak),

@@ -1,4 +1,4 @@
-"""Commands that run in slices, in a cluster. The limits are scaled down, and each pause takes long."""
+"""Commands that run in slices, in a cluster of format 4. The limits are scaled down, and each pause takes long."""
 
 import asyncio
 import random
@@ -10,7 +10,7 @@ from quorate.client import Connection
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import long_commands, raft_recovery
+from quorate.server import formats, long_commands, raft_recovery
 from quorate.sim import World, make_env
 from quorate.store import Limits
 from quorate.store.state import slices
@@ -27,6 +27,7 @@ LOCAL = [b"QUORATE.READ", b"local"]
 
 @pytest.fixture(autouse=True)
 def _small_limits(monkeypatch):
+    monkeypatch.setattr(formats, "FORMAT", 4)
     monkeypatch.setattr(raft_recovery, "Limits", lambda **given: Limits(command_element_count_max=400, **given))
     monkeypatch.setattr(slices, "PAUSE_ELEMENT_COUNT", 100)
     monkeypatch.setattr(long_commands, "_PAUSE_S", 0.01)

@@ -37,6 +37,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
             "health": "deployment:health",
             "members": "cluster:members",
             "transfer-leader": "cluster:transfer_leader",
+            "kill-command": "cluster:kill_command",
             "reload": "rollout:reload",
             "keyspaces": "keyspaces:keyspaces",
             "ranges": "keyspaces:ranges",

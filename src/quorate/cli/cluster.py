@@ -13,6 +13,7 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import IndefiniteError, Unreachable
 
 ASK_TIMEOUT_S = 10.0
+_KILL_TIMEOUT_S = 5.0
 # Two releases report the same version. The newest format that they support tells them apart.
 _RELEASES = {("0.2.0", 2): "0.2.0+08a2ed9", ("0.2.0", 3): "0.2.0+b6904740"}
 
@@ -78,6 +79,10 @@ def status(access: Access) -> None:
         kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
         for problem in (one for kind in kinds for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
+        for one in info.get("long_commands", ()):
+            line = f"{one['name']} has been running in group {one['group']} for {one['age_s']} s"
+            line += f"; waiting requests: {one['waiting_count']}. To end it, run `quorate cluster kill-command`"
+            console.print(f"node {info['node']}: {line}", highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
@@ -209,3 +214,25 @@ def transfer_leader(node: Annotated[int, typer.Argument(help="Id of the new lead
     """Transfer leadership to a node, for example before maintenance."""
     access.ask(b"TRANSFER", str(node).encode(), timeout=ASK_TIMEOUT_S)
     echo(f"node {node} is now the leader")
+
+
+@for_admin
+def kill_command(access: Access) -> None:
+    """End the long commands and scripts that `quorate status` shows, and undo their changes."""
+    has_killed = False
+    # A long read runs only on the node of its client, so every member is asked.
+    for member in access.ask(b"MEMBERS", timeout=ASK_TIMEOUT_S):
+        try:
+            if member[b"reachable"] and member[b"redis"] != b"?":
+                has_killed |= _kill_at(access._replace(at=member[b"redis"].decode()))
+        except Unreachable as cause:
+            echo(f"node {member[b'node']} was not asked: {cause}", err=True)
+    # The members may announce no addresses, or ones that this machine cannot reach.
+    if has_killed or _kill_at(access):
+        echo("the long command was ended and undone")
+    else:
+        echo("no long command is running")
+
+
+def _kill_at(access: Access) -> bool:
+    return bool(access.run(lambda db: db.executor.admin([b"KILL"]), timeout=_KILL_TIMEOUT_S))

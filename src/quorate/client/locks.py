@@ -8,6 +8,7 @@ fencing token to the resource that they change.
 import asyncio
 import contextlib
 import logging
+from collections.abc import Iterator
 from types import TracebackType
 from typing import Final, Protocol
 
@@ -29,6 +30,9 @@ LEASE_S_MAX: Final = 86_400.0
 NAME_BYTES_MAX: Final = 400
 # Clocks of client and leader may differ by this share in speed.
 _DRIFT_SHARE: Final = 0.02
+# A renewal is late after this share of the lease, or after this time.
+_LATE_SHARE: Final = 0.1
+_LATE_S_MAX: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 _RETRY_S: Final = 0.1
 
@@ -227,11 +231,30 @@ class Lock:
         while held.remaining:
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self.lease / 3):
-                    epoch, ends_at = await self._take()
+                    with self._kept_if_late(self._executor, held):
+                        epoch, ends_at = await self._take()
                 self._on_renewed(held, epoch, ends_at)
             if held.remaining:
                 await asyncio.sleep(min(held.remaining, self._renewal_delay(held)))
         self._check_lease(held)
+
+    @contextlib.contextmanager
+    def _kept_if_late(self, executor: Executor, held: Held) -> Iterator[None]:
+        """While a renewal is late, ask for one that does not wait for a long command."""
+        task = asyncio.create_task(self._keep(executor, held), name="keep a lock")
+        try:
+            yield
+        finally:
+            task.cancel()
+
+    async def _keep(self, executor: Executor, held: Held) -> None:
+        while True:
+            await asyncio.sleep(min(self.lease * _LATE_SHARE, _LATE_S_MAX))
+            ends_at = self._end_from_now()
+            with contextlib.suppress(QuorateError):
+                (epoch,) = await executor.admin([b"KEEP", *self._request[1:5]])
+                if epoch == held.fencing_token and held.remaining:
+                    self._on_renewed(held, epoch, ends_at)
 
     def _on_renewed(self, held: Held, epoch: int, ends_at: float) -> None:
         if epoch == held.fencing_token:
@@ -256,7 +279,8 @@ class Lock:
         ends_at = self._end_from_now()
         with contextlib.suppress(QuorateError):
             # Without a session, because a renewal may be applied twice.
-            epoch = await executor.send(list(self._request), is_write=True)
+            with self._kept_if_late(executor, self._held):
+                epoch = await executor.send(list(self._request), is_write=True)
             self._on_renewed(self._held, epoch, ends_at)
             if epoch != self._held.fencing_token:  # it was released or lost meanwhile, and this has asked for it again
                 await executor.send([b"QUORATE.RELEASE", self._name, self._holder], is_write=True)

@@ -69,6 +69,16 @@ class KeyspaceInfo(msgspec.Struct, kw_only=True):
         return self.by in {"leaderless", "multi-leader"}
 
 
+class LongCommandInfo(msgspec.Struct):
+    """A long command that a node runs."""
+
+    group: int
+    name: str
+    age_s: int
+    # The requests of this node that wait for its end, including itself.
+    waiting_count: int
+
+
 class NodeInfo(msgspec.Struct, kw_only=True):
     """The status of a node, as shown by INFO and `quorate status`."""
 
@@ -131,6 +141,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     deadlines: list[str] = []
     # The oldest ticket that waits in the PostgreSQL of an application.
     tickets: list[str] = []
+    long_commands: list[LongCommandInfo] = []
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -36,6 +36,7 @@ SCRIPT_BYTES_MAX: Final = 128 * 1024
 SCRIPT_COUNT_MAX: Final = 500
 """Scripts in the cache; the oldest one is evicted first."""
 LONG_COMMANDS_FORMAT: Final = 4
+PARKING_FORMAT: Final = 5
 LONG_ELEMENT_COUNT_MAX: Final = 30_000_000
 """The cost of a command that a node runs in slices: somewhat more than Redis does in a second."""
 LONG_STEP_ELEMENT_COUNT_MAX: Final = 10_000_000

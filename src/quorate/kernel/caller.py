@@ -6,7 +6,11 @@ R_contra = TypeVar("R_contra", contravariant=True)
 
 
 class Caller(Protocol[R_contra]):
-    """A client connection, as a node sees it; hashable. `R_contra` is the type of its replies."""
+    """A client connection, as a node sees it; hashable. `R_contra` is the type of its replies.
+
+    One that passes its replies on to another caller names that in an attribute `forwards_to`. Requests keep their
+    order beside a long command only if they lead to the same caller.
+    """
 
     def __hash__(self) -> int: ...
 

@@ -38,3 +38,4 @@ from quorate.replication.traced_group import TracedGroup
 from quorate.replication.transfer_progress import TransferCounts, TransferProgress
 from quorate.replication.trusted_clock import TrustedClock
 from quorate.replication.turn import Turn
+from quorate.replication.unanswered import propose_unanswered

@@ -179,15 +179,20 @@ class Applying:
         if (stamp := stamp_of(entry)) is None:
             return 0, 0, []
         time_ms, origin, token = stamp
+        self._state.origin = origin
         # A Byzantine node can copy the stamp of another node, but not its signature.
         is_own = origin == self._origin and (not isinstance(entry, AuthoredEntry) or entry.author == self._node)
         own = self._own(token) if is_own else None
         if own is not None:
             return time_ms, token, own
+        return time_ms, 0, self.commands_of(entry)
+
+    def commands_of(self, entry: Entry) -> list[Any]:
+        """Return the commands of a batch."""
         try:
-            return time_ms, 0, self._vocabulary.decode(memoryview(entry.payload)[STAMP.size :])
+            return self._vocabulary.decode(memoryview(entry.payload)[STAMP.size :])
         except Malformed:  # every replica ignores the entry
-            return time_ms, 0, []
+            return []
 
 
 def stamp_of(entry: Entry) -> tuple[int, int, int] | None:

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import Any
 
+from quorate.common.deferrals import Deferred
 from quorate.kernel import GroupId, Instant, NodeId, Output
 from quorate.kernel.errors import StorageError
 from quorate.protocols.ordering import (
@@ -41,6 +42,7 @@ from quorate.protocols.ordering import (
 )
 from quorate.replication.applying import TURN_TIME, Applied, Applying, Budget
 from quorate.replication.frames import Kind
+from quorate.replication.held import SKIPPED, HeldWrites
 from quorate.replication.reads import Reads
 from quorate.replication.requests import (
     DISK_FULL,
@@ -81,6 +83,8 @@ class Group:
     on_batch: Callable[[], None] | None = None
     # Set by the node: returns whether the last entry may have left expired keys or unused pages behind.
     is_expiry_behind: Callable[[], bool] = staticmethod(lambda: False)
+    # Called when the state cannot be read from disk; the node must stop.
+    on_failed: Callable[[StorageError], None] = staticmethod(lambda _cause: None)
 
     def __init__(
         self,
@@ -148,8 +152,7 @@ class Group:
         # The applied index at the pause.
         self._paused_index = 0
         self._write_lane = Lane(self._pending_writers)
-        # Called when the state cannot be read from disk; the node must stop.
-        self.on_failed: Callable[[StorageError], None] = lambda _cause: None
+        self.held = HeldWrites(self._write_lane, self.callers, self.config, self.write, vocabulary)
 
     def attach(self, host: MachineHost) -> None:
         """Set the host of this group's machine, which is created after the group because it needs `on_output`."""
@@ -176,6 +179,7 @@ class Group:
         self._waiting.fail_all("STOPPED", "the node stopped while the request was in flight; it may have been executed")
         self._fail(self._callers, "UNREACHABLE", "the node stopped before the request was proposed")
         self._commands, self._callers = [], []
+        self.held.stop()
         self.reads.stop()
         self._for_others.clear()
         self.applying.stop()
@@ -199,6 +203,7 @@ class Group:
             self.applying.unfinished = None
             # The snapshot may contain pending batches, so their result is unknown.
             self._waiting.fail_all("TIMEDOUT", "this node replaced its state; the request may have been executed")
+            self.held.fail_running()
         self._turn.ask()
         self.serve_reads()
 
@@ -206,6 +211,8 @@ class Group:
 
     def write(self, command: Any, caller: Caller) -> None:
         """Accept a command for the log; the caller receives the reply."""
+        if self.held.lines and self.held.holds(command, caller):
+            return
         if self.callers.pending_count >= self.config.pending_count_max or (
             self.write_refusal and not self.is_exempt(command)
         ):
@@ -224,7 +231,8 @@ class Group:
     def read(self, command: Any, caller: Caller) -> None:
         """Accept a linearizable read; the caller receives the reply."""
         if self.callers.pending_count >= self.config.pending_count_max:
-            self.refuse(caller, self.reads.lane)
+            if not self.reads.held.holds(command, caller):
+                self.refuse(caller, self.reads.lane)
         else:
             self.reads.add(command, caller)
 
@@ -257,7 +265,9 @@ class Group:
         self.state.element_count = 0
         if self._budget.spent_by or self.applying.entries or self.applying.unfinished:
             self._continue_work()
-        can_propose = self.leader is not None and not self._is_held
+        if self.held.lines:
+            self._release_held()
+        can_propose = self.leader is not None and not (self._is_held or self.held.holds_all)
         if self._commands and can_propose and self._waiting.current_count < self.config.inflight_batch_max:
             if self._gathering.waits(len(self._commands)):
                 self._turn.ask()
@@ -275,6 +285,14 @@ class Group:
         if spent_by or self.applying:
             self._apply()
         self._budget.close()
+
+    def _release_held(self) -> None:
+        if self.held.holds_all and not self._waiting:
+            unproposed = self._callers
+            self._commands, self._callers = [], []
+            self._answer(unproposed, [SKIPPED] * len(unproposed))
+            self.held.resume()
+        self.held.release()
 
     # -- proposing --------
 
@@ -473,6 +491,9 @@ class Group:
         entry = applied.entry
         if entry.kind == CONFIGURATION:
             self.configuration = CONFIGURATIONS.decode(entry.payload)
+        if applied.token in self._waiting and type(applied.replies[-1]) is Deferred:
+            pending = [(one.commands, one.callers, 0) for one in self._waiting.values()]
+            self.held.halt(applied.replies[-1], [*pending, (self._commands, self._callers, 0)])
         waiting = self._waiting.take(applied.token)
         if waiting is not None:
             self._answer(waiting.callers, applied.replies)
@@ -565,3 +586,5 @@ class Group:
     def check_invariants(self) -> None:
         """Assert those of the batches in flight."""
         self._waiting.check_invariants()
+        self.held.check_invariants()
+        self.reads.held.check_invariants()

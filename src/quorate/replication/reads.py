@@ -4,10 +4,12 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from quorate.common.deferrals import Deferred
 from quorate.env import Clock
 from quorate.kernel import Instant
 from quorate.kernel.errors import StorageError
 from quorate.replication.applying import Budget
+from quorate.replication.held import HeldRequests
 from quorate.replication.requests import (
     TURN_ELEMENT_COUNT,
     Caller,
@@ -60,6 +62,9 @@ class Reads:
         on_failed: Callable[[StorageError], None],
     ) -> None:
         self.lane = Lane(self._pending)
+        self.held = HeldRequests(self.lane, callers, config, self.add)
+        # Set by the node: for a read that the state has not answered, returns the long command that it waits for.
+        self.deferral_of: Callable[[Any], Deferred | None] = lambda _command: None
         self.served_count = 0
         self._clock = clock
         self._turn = turn
@@ -88,6 +93,8 @@ class Reads:
 
     def add(self, command: Any, caller: Caller) -> None:
         """Accept a read."""
+        if self.held.lines and self.held.holds(command, caller):
+            return
         if not self._commands:
             self._turn.ask()
         self._callers.pending_count += 1
@@ -97,6 +104,8 @@ class Reads:
 
     def end_turn(self) -> None:
         """Request a barrier for the reads of this turn, unless more are expected."""
+        if self.held.lines:
+            self.held.release()
         if not self._commands:
             return
         if self._gathering.waits(len(self._commands)):
@@ -183,9 +192,22 @@ class Reads:
             return True
         if batch.held:
             self.writes.wait()
-        elif batch.needs_tick:
+        elif batch.needs_tick and not self._maybe_hold(batch):
             batch.tick = self._ticker.tick() or batch.tick
         return False
+
+    def _maybe_hold(self, batch: ReadBatch) -> bool:
+        """Take the next read out of the lane if it waits for a long command, with the later ones of its connection."""
+        place = batch.served_count
+        deferral = self.deferral_of(batch.commands[place])
+        if deferral is None:
+            return False
+        pending = [(one.commands, one.callers, one.served_count) for one in self._batches]
+        taken = self.held.take([*pending, (self._commands, self._new_callers, 0)], only=batch.callers[place])
+        taken[0].reply = deferral
+        self._budget.spent_by = "reads"  # the others continue in the next turn
+        self._turn.ask()
+        return True
 
     def expire(self, now: Instant) -> None:
         """Fail the reads whose deadline has passed."""
@@ -203,6 +225,7 @@ class Reads:
         callers, self._new_callers, self._commands = self._new_callers, [], []
         self._fail(callers, "the node stopped")
         self._by_token.clear()
+        self.held.stop()
 
     def _fail(self, callers: list[Caller], text: str) -> None:
         self._callers.pending_count -= len(callers)

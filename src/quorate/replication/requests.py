@@ -74,6 +74,8 @@ class StateMachine(Protocol):
     time_ms: int
     # Number of elements processed by commands; the group resets it to 0.
     element_count: int
+    # The origin of the entry that is being applied; the group sets it.
+    origin: int
 
     def apply(self, index: LogIndex, time_ms: int, commands: Sequence[Any]) -> list[Any]:
         """Apply an entry; return one reply per applied command. `proceed` gets the remaining commands, if any."""
@@ -204,6 +206,10 @@ class Vocabulary:
     name: Callable[[Any], str] = lambda _command: "?"
     # About how many bytes commands take when they are encoded; cheaper than encoding them.
     size_bytes: Callable[[list[Any]], int] = lambda _commands: 0
+    # The command after which the state no longer skips the writes of a node, for the index of its `Deferred`.
+    resume: Callable[[int], Any] = lambda _halted_index: None
+    # Whether a command is of a kind that may become a long one.
+    can_be_long: Callable[[Any], bool] = lambda _command: False
 
     def holds_for_all(self, predicate: Callable[[Any], bool], batch: bytes | memoryview) -> bool:
         """Return whether a predicate holds for all commands of an encoded batch; False for an invalid batch."""
@@ -362,6 +368,10 @@ class Lane:
             return True
         self._refused.setdefault(last, []).append((caller, reply))
         return False
+
+    def refusals_after(self, number: int) -> list[tuple[Caller, Any]]:
+        """Return the refusals that follow the reply to an accepted request. Their callers may be replaced."""
+        return self._refused.get(number, [])
 
     def forget(self) -> None:
         """Drop references to callers, which may be disconnected."""

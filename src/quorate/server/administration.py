@@ -8,8 +8,10 @@ from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import QuorateError, Refused
 from quorate.server.config import Config
 from quorate.server.healing import Replacements
+from quorate.server.long_control import LongControl
 from quorate.server.members import Members
 from quorate.server.part import KeyspacePart, Part
+from quorate.server.raft_part import Replica
 from quorate.server.status import describe_members
 from quorate.store import OK, Caller, Reply, ReplyError
 
@@ -27,8 +29,14 @@ class Administration:
     move: Callable[[list[bytes]], Awaitable[Reply]]
 
     def __init__(
-        self, config: Config, members: Members, parts: Mapping[GroupId, Part], keyspaces: Mapping[str, KeyspacePart]
+        self,
+        config: Config,
+        members: Members,
+        parts: Mapping[GroupId, Part],
+        keyspaces: Mapping[str, KeyspacePart],
+        replicas: Mapping[GroupId, Replica],
     ) -> None:
+        self.long_control = LongControl(replicas)
         # Commands without arguments that need no leader, by name.
         self.actions: dict[bytes, Callable[[], Awaitable[Reply]]] = {}
         self._config = config
@@ -85,6 +93,10 @@ class Administration:
                 return await self.actions[name]()
             case b"REPAIR" | b"ABSORB":
                 return await self._keyspace(args[0].decode(errors="replace"), name).administer(name, args[1:])
+            case b"KILL":
+                return await self.long_control.kill(only_scripts=args == [b"SCRIPTS"])
+            case b"KEEP":
+                return await self.long_control.keep(args)
             case b"BACKUP":
                 return await self.back_up(args)
             case b"SNAPSHOT":

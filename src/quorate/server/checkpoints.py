@@ -45,13 +45,31 @@ class Throttle:
         self._is_stepping = False
         self._room = 0.0
         self._written_bytes = (0, 0)
+        # The entry of a long command whose changes do not count, and their share of the memory and of the backlog.
+        self.excused_index = 0
+        self._excused_share = self._excused_backlog = 0.0
+
+    def excuse(self, index: int) -> None:
+        """Do not make other clients wait until the changes of a long command are stored; one at a time."""
+        if not self.excused_index:
+            self._excused_share = max(0.0, self._part.measure_memory() - CHECKPOINT_SHARE)
+            self._excused_backlog = max(0.0, self._backlog(*self._part.growth) - 1)
+            if self._excused_share or self._excused_backlog:
+                self.excused_index = index
+
+    def end_excuse(self, stored_index: int) -> None:
+        """Count all changes again, if those of the long command are stored."""
+        if stored_index >= self.excused_index:
+            self.excused_index = 0
+            self._excused_share = self._excused_backlog = 0.0
 
     def _backlog(self, entry_count: int, log_bytes: int) -> float:
         storage = self._part.context.config.storage
-        return max(
+        backlog = max(
             entry_count / max(storage.checkpoint_entry_count, _UNIT_ENTRY_COUNT_MIN),
             log_bytes / max(storage.checkpoint_log_bytes, _UNIT_BYTES_MIN),
         )
+        return backlog - self._excused_backlog
 
     def is_held(self) -> bool:
         """Return whether the next entry must wait."""
@@ -60,7 +78,7 @@ class Throttle:
         has_grown = entry_count - old_count > _MEASURED_ENTRY_COUNT or log_bytes - old_bytes > _MEASURED_BYTES
         if has_grown or (self._share > CHECKPOINT_SHARE and growth != self._measured_growth):
             self._share, self._measured_growth = self._part.measure_memory(), growth
-        if self._share - self._room <= self._part.context.memory.allowed_share:
+        if self._share - self._room - self._excused_share <= self._part.context.memory.allowed_share:
             return self._backlog(entry_count, log_bytes) > self._allowed
         if not self._is_stepping:
             self._is_stepping = True
@@ -72,7 +90,7 @@ class Throttle:
         self._is_stepping = False
         self._share = self._part.measure_memory()
         context = self._part.context
-        if self._share - self._room > context.memory.allowed_share:
+        if self._share - self._room - self._excused_share > context.memory.allowed_share:
             self.held_count += 1
             context.memory.allow_more(context.env.clock.now())
         self._part.context.turn.ask()

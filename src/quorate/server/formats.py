@@ -43,6 +43,11 @@ Format 4 (f88801c7) added these:
 - Only nodes that know this format get the frames of quotas and of the cluster's own backups, and the message `Keep`,
   by which a backup keeps old versions in ranges.
 
+Format 5 added these:
+
+- Long writes are parked, with `QUORATE.PARKED` and the system keys `long:command` and `long:progress`. Commands can be
+  skipped, and are then logged again. A draft uses the current format, so a later one must end it when it is raised.
+
 These are written in any format, because earlier releases ignore them:
 
 - A directory has checksums of pages, `has-state/`, the end of the log in `extent`, and a checksum in `routing.json`,

@@ -27,17 +27,20 @@ class LongCommands:
         self._clock = context.env.clock
         # All the time that long commands have taken. It does not count against leases.
         self.total_ns = 0
-        self._counted_at = Instant(0)
+        self._counted_at = self._began_at = Instant(0)
         self._task: asyncio.Task[None] | None = None
         # Whether entries have been waiting since a long write, for the checkpoint that frees its memory.
         self._is_saving = False
         # The callers whose local reads wait, each with the position of its last one. Later ones must not overtake it.
         self._waiting: dict[Caller, int] = {}
+        # Called with the index of a long write at its end.
+        self.on_written: Callable[[int], None] = lambda _index: None
         state.on_long = self._begin
 
     def _begin(self) -> None:
         applying = self._group.applying
         applying.is_suspended = True
+        self._began_at = self._clock.now()
         # The attempt in one piece has taken time too, which is not measured.
         applying.excused_ns = max(applying.excused_ns, self._group.config.request_timeout)
         if self._task is None:
@@ -61,9 +64,16 @@ class LongCommands:
                 group.applying.stop()
         if not slices.is_active:
             self._task, self._is_saving = None, slices.has_write or self._is_saving
+            if slices.has_write:
+                self.on_written(self._state.applied_index)
             group.applying.resume()
             group.serve_reads()
             context.turn.ask()
+
+    @property
+    def running_ns(self) -> int | None:
+        """For how long a command has been holding up the group; None if there is none."""
+        return self._clock.now() - self._began_at if self._state.slices.is_active else None
 
     def _count(self) -> None:
         now = self._clock.now()
@@ -74,7 +84,8 @@ class LongCommands:
     def look(self) -> None:
         """Return to the usual deadlines, once the requests that waited have had their own time."""
         answered_count = self._group.reads.lane.answered_count
-        self._waiting = {caller: count for caller, count in self._waiting.items() if count > answered_count}
+        if self._group.reads.held.is_settled:
+            self._waiting = {caller: count for caller, count in self._waiting.items() if count > answered_count}
         self._is_saving = self._is_saving and self._group.applying.is_held()
         if self._group.applying.excused_ns:  # storing and freeing what a command has touched has long turns too
             self._context.links.announce_busy()
@@ -88,7 +99,10 @@ class LongCommands:
     def read_local(self, command: Command, caller: Caller) -> None:
         """Answer a read from the applied state. If it is long or meets a long command, it waits as other reads do."""
         lane = self._group.reads.lane
-        must_wait = self._state.slices.is_active or self._waiting.get(caller, 0) > lane.answered_count
+        is_behind = caller in self._waiting and (
+            self._waiting[caller] > lane.answered_count or not self._group.reads.held.is_settled
+        )
+        must_wait = self._state.slices.is_active or is_behind or self._group.reads.held.has_line(caller)
         if must_wait or (reply := self._query(command)) is NEEDS_LOG:
             self._group.read(command, caller)
             self._waiting[caller] = lane.accepted_count
@@ -107,6 +121,7 @@ class LongCommands:
     def check_invariants(self) -> None:
         """Assert that a half-changed state is hidden, and is being completed."""
         self._state.slices.check_invariants()
+        self._state.parking.check_invariants()
         if self._state.slices.is_active:
             assert self._group.applying.is_suspended, "no entry is applied during a long command"
             assert self._task is not None, "a task runs its slices"

@@ -33,6 +33,7 @@ from quorate.server.founding import FOUNDING_FORMAT, Founding
 from quorate.server.handover import Handover
 from quorate.server.healing import Healer
 from quorate.server.kinds import open_keyspaces, settle_undeclared
+from quorate.server.long_control import LongControl
 from quorate.server.members import Members
 from quorate.server.memory import STEP_INTERVAL
 from quorate.server.moves import Supervisor
@@ -132,7 +133,7 @@ class Node:
         self._replica_class = replica_class
         self._watchers = Watchers()
         self._awaits_commits = False
-        self._administration = Administration(config, self.members, self.parts, self.keyspaces)
+        self._administration = Administration(config, self.members, self.parts, self.keyspaces, self.replicas)
         self.actions = self._administration.actions
         if not config.audit:
             self.actions[b"FINALIZE"] = self.formats.finalize
@@ -413,6 +414,11 @@ class Node:
         """The first Raft group, which also stores the settings of the cluster."""
         return self.replicas[GroupId(1)]
 
+    @property
+    def long_control(self) -> LongControl:
+        """Lists and ends the long commands of all groups."""
+        return self._administration.long_control
+
     def write(self, command: Command, caller: Caller) -> None:
         """Send a command to its keyspace. On Raft, it goes through the log of its keys' group."""
         if self._splits is None or not self._splits.refuses(caller):
@@ -503,6 +509,7 @@ class Node:
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format
         self.time.describe(info)
+        self.long_control.describe(info)
         describe_backups(self.members, self.config.backups, info)
         if self.healer is not None:
             self.healer.describe(info)

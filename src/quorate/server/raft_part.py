@@ -43,19 +43,22 @@ from quorate.replication import (
 )
 from quorate.server.catch_up import CatchUp
 from quorate.server.checkpoints import Throttle
+from quorate.server.early_renewals import EarlyRenewals
 from quorate.server.eviction import Evictor
 from quorate.server.group_news import GroupNews
 from quorate.server.journals import open_journal
 from quorate.server.leases import Leases
 from quorate.server.long_commands import WITNESS, LongCommands
+from quorate.server.long_reads import LongReads
 from quorate.server.majorities import has_majority, missing_majority
 from quorate.server.memory import StoredSizes, cache_bytes_max
+from quorate.server.parked_writes import ParkedWrites
 from quorate.server.part import Lanes, Part, PartContext, Seat
-from quorate.server.raft_recovery import Mark, mark_of, open_state
+from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
 from quorate.server.short_writes import ShortWrites
 from quorate.server.space import DISK_FULL, majority_short
-from quorate.storage import Base
+from quorate.storage import Base, Snapshot
 from quorate.store import (
     BATCHES,
     NEEDS_LOG,
@@ -66,6 +69,7 @@ from quorate.store import (
     ReplyError,
     all_keys,
     known_name,
+    parking,
 )
 
 log = logging.getLogger("quorate.replica")
@@ -78,6 +82,8 @@ VOCABULARY: Final = Vocabulary(
     error=ReplyError,
     needs_log=NEEDS_LOG,
     tick=lambda: Command(0, [b"QUORATE.TICK"]),
+    resume=lambda halted_index: Command(SYSTEM_DB, parking.step(parking.RESUME, halted_index)),
+    can_be_long=lambda command: parking.can_be_long(command, SYSTEM_DB),
     keys=all_keys,
     name=lambda command: known_name(command.args[0]),
     size_bytes=lambda commands: sum(map(len, chain.from_iterable(map(attrgetter("args"), commands)))),
@@ -109,6 +115,7 @@ class Replica(Part):
         self.long_commands = LongCommands(context, self.group, self.state, lambda: self.is_witness)
         self._throttle = Throttle(self)
         self.group.applying.is_held = self._throttle.is_held
+        self.long_commands.on_written = self._throttle.excuse
         self.group.is_expiry_behind = lambda: self.state.is_expiry_behind or self.state.pages.has_work
         self._journal = open_journal(context, group_id)
         self.machine = self.make_machine()
@@ -137,6 +144,10 @@ class Replica(Part):
             self.host.admits = partial(context.splits.admits, (group_id, 0))
         self.reconfiguration = Reconfiguration(context, self.group, self.machine)
         self._leases = Leases(context.env.clock, self.group, self.state)
+        self.parked_writes = ParkedWrites(context, self.group, self.state, self.machine)
+        self.parked_writes.is_saving = lambda: bool(self._throttle.excused_index) and self._lock.locked()
+        self.long_reads = LongReads(context, self.group, self.state, self._open_view)
+        self.early_renewals = EarlyRenewals(context, self.group, self.state)
         self._short_writes = ShortWrites(context.space, self.group, self.state)
         self._evictor = Evictor(self.group, self.state, context.turn.ask)
         # The last checkpoint, if the log is not compacted up to it because a peer needs it; otherwise 0.
@@ -213,9 +224,11 @@ class Replica(Part):
         self._catch_up.stop()
         self.group.stop()
         self.state.slices.abandon()
+        self.state.parking.discard_draft()
 
     async def close(self) -> None:
         """Wait for running snapshots, and close the state."""
+        await self.long_reads.close()
         await self.snapshots.close()
         await super().close()
 
@@ -272,6 +285,8 @@ class Replica(Part):
         had_leader = self.group.leader is not None
         self._tentative.on_output(output)
         if type(output) is Committed:
+            if self.early_renewals.pending:
+                self.early_renewals.on_committed(output.entries)
             if self.on_committed is not None:
                 self.on_committed(output.entries)
         elif type(output) not in (Proposed, ReadReady):
@@ -309,6 +324,7 @@ class Replica(Part):
         if not self._lock.locked():
             self._tentative.undo()
         self.long_commands.look()
+        self.parked_writes.look()
         self._leases.look(self.context.relies_on_lease, self.long_commands.total_ns)
         self._throttle.look()
         self._evictor.look(self.context.config)
@@ -365,6 +381,7 @@ class Replica(Part):
                 self.checkpointed_at = self.context.env.clock.now()
                 self.checkpoint_count += 1
                 self._stored = StoredSizes(self.base)
+                self._throttle.end_excuse(index)
                 self._throttle.reset()
                 self._compact(await self._catch_up.keep(index))
             return index
@@ -406,6 +423,12 @@ class Replica(Part):
             if mark is None:
                 raise Refused("there is no checkpoint yet")
             return SnapshotMarker(self._checkpointed_index, mark.term, mark.configuration), self.base.snapshot()
+
+    async def _open_view(self) -> Snapshot:
+        """Return a view with all that is applied now."""
+        await self.checkpoint()
+        async with self._lock:
+            return self.base.snapshot()
 
     async def _replace(self, sink: Sink, marker: SnapshotMarker) -> None:
         async with self._lock:

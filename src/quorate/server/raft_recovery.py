@@ -118,6 +118,8 @@ async def founding_mark(
         first.end()
     state.revision = raised(state.revision)
     state.removals.note_all(state.revision)
+    state.parking.run_again()  # it was not committed, and its client is gone
+    state.origin = 0
     state.apply(LogIndex(state.applied_index + 1), 0, [])
     system = state.spaces[SYSTEM_DB]
     commands = [[b"QUORATE.RELEASE", name, holder.name] for name, holder in all_tenures(system)]

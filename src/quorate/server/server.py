@@ -108,9 +108,8 @@ class Server:
             if not config.audit:
                 self._resp.settings.limits = self.node.eviction
             self._resp.allows_long_values = self._on_long_argument
-            replicas = self.node.replicas.values()
-            self._resp.has_long_command = lambda: any(one.state.slices.is_active for one in replicas)
-            self._resp.is_held_up = lambda: any(one.group.applying.excused_ns for one in replicas)
+            self._resp.has_long_command = lambda: bool(self.node.long_control.running())
+            self._resp.is_held_up = self.node.long_control.is_held_up
             self._resp.is_witness = lambda: self.node.first.is_witness
             self.redis_address = await self._resp.start(parse_address(listen.redis, "listen.redis"), self.tls("redis"))
         if listen.etcd:

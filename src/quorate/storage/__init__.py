@@ -15,6 +15,7 @@ from quorate.storage.base import (
     Base,
     Changes,
     Erasure,
+    KeyedSnapshot,
     Restorer,
     Snapshot,
     Usage,

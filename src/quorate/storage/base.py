@@ -4,7 +4,7 @@ import asyncio
 import errno
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 Changes = Mapping[bytes, bytes | None] | Iterable[tuple[bytes, bytes | None]]
 """The changes of a checkpoint: keys with their new value. None removes the key; the last pair of a key wins."""
@@ -41,6 +41,17 @@ class Snapshot(Protocol):
 
     def close(self) -> None:
         """Release the view and the disk space that it holds."""
+
+
+@runtime_checkable
+class KeyedSnapshot(Snapshot, Protocol):
+    """A view that can also be read like its base."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+
+    def scan(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the pairs with start <= key < end, ordered by key. The view must stay open meanwhile."""
 
 
 class Restorer(Protocol):

@@ -99,11 +99,18 @@ class _Snapshot:
 
     def chunks(self, chunk_bytes: int) -> Iterator[bytes]:
         assert self in self._base._snapshots, "the view is closed"
-        return chunks_of(self.meta, self._pairs(), chunk_bytes)
+        return chunks_of(self.meta, self.scan(b"", None), chunk_bytes)
 
-    def _pairs(self) -> Iterator[tuple[bytes, bytes]]:
+    def get(self, key: bytes) -> bytes | None:
+        assert self in self._base._snapshots, "the view is closed"
+        stored, trees = encode_key(key), self._state.current
         with self._base._file.translated():
-            for pair in scan_pairs(self._base._path, self._state.current, b"", None):
+            row = trees.keys.get(stored)
+            return None if row is None else read_pair(self._base._path, trees, stored, row)[1]
+
+    def scan(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        with self._base._file.translated():
+            for pair in scan_pairs(self._base._path, self._state.current, start, end):
                 yield pair
                 if self not in self._base._snapshots:  # its pages may have been reused
                     raise lmdb.Error("the view is closed")

@@ -23,6 +23,13 @@ class _Snapshot:
     def chunks(self, chunk_bytes: int) -> Iterator[bytes]:
         return chunks_of(self.meta, self._pairs.items(), chunk_bytes)
 
+    def get(self, key: bytes) -> bytes | None:
+        value: bytes | None = self._pairs.get(key)
+        return value
+
+    def scan(self, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        return ((key, self._pairs[key]) for key in self._pairs.irange(start, end, inclusive=(True, False)))
+
     def close(self) -> None:
         pass
 

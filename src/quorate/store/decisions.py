@@ -122,9 +122,11 @@ def _decide(store: Store, command: Command) -> Reply:
     for part in parts:
         store.on_decided(part.keyspace, time)
     own = own_part(command)
-    replies = [] if own is None else store.run(own)
-    if parts:
-        _set_clock(store, "", time)
+    try:
+        replies = [] if own is None else store.run(own)
+    finally:  # also if it has to wait for a reserved key
+        if parts:
+            _set_clock(store, "", time)
     if type(replies) is not list:
         return replies
     for part in parts:

@@ -4,6 +4,7 @@ import contextlib
 
 import pytest
 
+from quorate.kernel import FORMAT
 from quorate.kernel.errors import OperationError, Unreachable
 from quorate.lab.campaigns import cluster as simulated
 from quorate.protocols.raft import Raft
@@ -30,12 +31,12 @@ def test_all_disks_are_replaced_one_after_the_other(caplog):
 
 @contextlib.contextmanager
 def finalized(first_format, monkeypatch, *counts):
-    """Run a cluster that was founded in this format, and now has format 4."""
+    """Run a cluster that was founded in this format, and now has the newest."""
 
     def make_node(env, *args, make=simulated.Node, **options):
         made = make(env, *args, **options)
         if not is_upgraded or env.disk.names(""):  # as the identity of its directory would say
-            made.formats.initial, made.formats.required = first_format, 4 if is_upgraded else first_format
+            made.formats.initial, made.formats.required = first_format, FORMAT if is_upgraded else first_format
         return made
 
     is_upgraded = False

@@ -64,6 +64,7 @@ def test_all_documented_commands_exist() -> None:
         "cluster members add",
         "cluster members remove",
         "cluster transfer-leader",
+        "cluster kill-command",
         "cluster snapshot save",
         "cluster snapshot restore",
         "cluster snapshot join",

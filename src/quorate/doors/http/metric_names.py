@@ -53,6 +53,7 @@ NODE: Final = {
     "pause_duration_seconds": "Delay of a periodic timer: the process was busy, or did not run.",
     "checkpoint_duration_seconds": "Time to write a checkpoint in the background.",
     "longest_turn_seconds": "Longest turn of the event loop since the start.",
+    "long_command_seconds": "Age of the oldest long command that the node runs; 0 without one.",
     "checkpoints_total": "Checkpoints of the shared groups.",
     "checkpoint_waits_total": "Periods of 200 ms in which writes were slowed down because checkpoints fell behind.",
     "snapshots_sent_total": "Snapshots sent to peers.",

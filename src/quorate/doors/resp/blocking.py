@@ -49,6 +49,11 @@ class _Attempt:
     put_back: Callable[[Command], None]
     defers_reads = False
 
+    @property
+    def forwards_to(self) -> BlockedClient:
+        """The caller whose requests must keep their order."""
+        return self.waiter.connection
+
     def complete(self, reply: Reply | Command) -> None:
         waiter = self.waiter
         if waiter.has_left and waiter.undo is not None and isinstance(reply, list):

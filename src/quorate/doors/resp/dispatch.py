@@ -3,6 +3,7 @@
 from typing import Final
 
 from quorate.doors.resp import access
+from quorate.doors.resp.commands.long_commands import kill_scripts
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.parser import Request, size_bytes
 from quorate.doors.resp.session import Session
@@ -29,10 +30,6 @@ from quorate.store import (
 _NOAUTH: Final = ReplyError("NOAUTH", "Authentication required.")
 # Sent by a browser when a web page makes it connect to this port. The connection is closed without a reply.
 _WEB_WORDS: Final = (b"POST", b"HOST:")
-# Another replica may already have finished the script, so no node can decide to undo it.
-_UNKILLABLE: Final = ReplyError(
-    "UNKILLABLE", "every node must finish the running command; a script that uses up its budget is stopped and undone"
-)
 _BLOCK_MS_MAX: Final = 10**12
 
 
@@ -191,9 +188,13 @@ def _begin(connection: Connection, request: Request, spec: CommandSpec) -> bool:
             connection.reply(reply)
         connection.update_plain()
         return True
-    if spec.name == "script" and request[1].upper() == b"KILL" and connection.server.has_long_command():
-        connection.reply(_UNKILLABLE)
-        return True
+    if (
+        spec.name == "script"
+        and len(request) == 2
+        and request[1].upper() == b"KILL"
+        and connection.server.has_long_command()
+    ):
+        return kill_scripts(connection)
     if connection.server.is_paused(is_write=spec.is_write):
         return False
     if "blocking" in spec.flags and (read := stream_read(request)) and read.block_ms is not None:

@@ -43,7 +43,7 @@ class Registers:
     def __init__(self) -> None:
         self.applied_index = LogIndex(0)
         self.time_ms = 0
-        self.element_count = 0
+        self.element_count = self.origin = 0
         self.values: dict[str, int] = {}
         # Called with the index and the replies of every entry.
         self.on_applied: Callable[[LogIndex, list[Reply]], None] | None = None

@@ -62,7 +62,7 @@ class AuditState:
     def __init__(self, base: Base, signer: Signer) -> None:
         self.saved = msgspec.msgpack.decode(base.meta, type=Summary) if base.meta else Summary()
         self.applied_index = self.saved.index
-        self.time_ms = self.element_count = 0
+        self.time_ms = self.element_count = self.origin = 0
         # The authors of the committed entries that are not applied yet. An entry without an author has no commands.
         self.authors: dict[LogIndex, NodeId] = {}
         self.tree = merkle.Tree(self.saved.record_count, lambda start, end: self._stored(b"h", end, start))

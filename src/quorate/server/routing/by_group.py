@@ -41,6 +41,11 @@ class _Share:
     ) -> None:
         self._slot, self._combine, self._replies, self._place, self._count = slot, combine, replies, place, count
 
+    @property
+    def forwards_to(self) -> Caller:
+        """The caller whose requests must keep their order."""
+        return self._slot
+
     def complete(self, reply: Any) -> None:
         self._replies[self._place] = reply
         if len(self._replies) == self._count:

@@ -210,6 +210,11 @@ class _Line:
     def defers_reads(self) -> bool:
         return self._sequencer.caller.defers_reads
 
+    @property
+    def forwards_to(self) -> Caller:
+        """The caller whose requests must keep their order."""
+        return self._sequencer.caller
+
     def add(self, lane: int, command: Command) -> None:
         context = self._gate.context
         request = _Request(

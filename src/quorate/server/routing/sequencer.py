@@ -22,6 +22,11 @@ class Slot:
         """Whether the caller cannot accept the reply to a read now."""
         return self.sequencer.caller.defers_reads
 
+    @property
+    def forwards_to(self) -> Caller:
+        """The caller whose requests must keep their order."""
+        return self.sequencer.caller
+
     def when_first(self, begin: Callable[[], None]) -> None:
         """Call a function when all earlier requests are answered. One slot of a caller may wait at a time."""
         self.sequencer.when_first(self, begin)

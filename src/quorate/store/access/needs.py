@@ -123,6 +123,8 @@ class Guard(NamedTuple):
             raise DeniedError("command", name)
         if name in _FOR_ALL or "no_auth" in spec.flags:
             return
+        if name == "quorate.keep":
+            return  # the port checks each of its renewals as a QUORATE.TAKE
         if name == "quorate.sqlinfo" and self.user.may_run("quorate.sqlkill"):
             return  # a user who may end all transactions needs their ids, and the list has no values
         if name in WRAPPERS:

@@ -8,7 +8,8 @@ from quorate.common.numbers import integer
 from quorate.common.reply import BigNumber, VerbatimText
 from quorate.store.command import Where
 from quorate.store.commands.flush import spares_services, sparing_services
-from quorate.store.commands.tenures import tenure_state
+from quorate.store.commands.scripts import NOT_BUSY
+from quorate.store.commands.tenures import MANY_COUNT_MAX, epoch_after_renewal, tenure_state
 from quorate.store.commands.transactions import stored_keys
 
 for _module in iter_modules(__path__):

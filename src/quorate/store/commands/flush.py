@@ -60,6 +60,8 @@ def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
 
 
 def _flush_one(space: Space, name: bytes, *, is_sparing: bool) -> None:
+    if space.store.on_count is not None:
+        space.store.on_count(space, with_services=not is_sparing)
     spared_count = space.service_count if is_sparing else 0
     if spared_count == space.count > 0:
         return

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.limits import LOOKED_UP, SCRIPT_BYTES_MAX, SCRIPT_COUNT_MAX
 from quorate.common.numbers import integer
-from quorate.common.reply import OK, CommandError, Reply, printable
+from quorate.common.reply import OK, CommandError, Reply, ReplyError, printable
 from quorate.datatypes.values import List
 from quorate.store.command import Where, family
 from quorate.store.lua.calls import Calls
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 command = family("scripting", Where.ORDERED)
 
+NOT_BUSY: Final = ReplyError("NOTBUSY", "No scripts in execution right now.")
 SCRIPT_PREFIX: Final = b"script:"
 # The names of all cached scripts, oldest first.
 _NAMES: Final = b"scripts"
@@ -87,7 +88,7 @@ def _eval(space: Space, args: list[bytes], guard: "Guard | None" = None) -> Repl
         problem = "negative" if key_count < 0 else "greater than number of args"
         raise CommandError("ERR", f"Number of keys can't be {problem}")
     if not space.store.is_querying:
-        space.store.admit()
+        space.store.admit_script()
     source = _cached(space, args[1]) if b"SHA" in args[0] else args[1]
     if source is None:
         raise CommandError("NOSCRIPT", "No matching script. Please use EVAL.")
@@ -130,7 +131,7 @@ def _script(space: Space, args: list[bytes]) -> Reply:
                 table.delete(key)
             return OK
         case [b"KILL"]:
-            raise CommandError("NOTBUSY", "No scripts in execution right now.")
+            return NOT_BUSY
     raise CommandError(
         "ERR", f"unknown subcommand or wrong arguments for '{printable(args[1])}'; use LOAD, EXISTS, FLUSH or KILL"
     )

@@ -116,6 +116,15 @@ def is_held(space: Space, name: bytes, epoch: int) -> bool:
     return any(holder.epoch == epoch for holder in _find(space, name).holders)
 
 
+def epoch_after_renewal(space: Space, take: list[bytes]) -> int:
+    """Return the epoch of a holder if `QUORATE.TAKE name holder lease-ms slots` would only renew it; otherwise 0."""
+    tenure = _find(space, take[1][: NAME_BYTES_MAX + 1])
+    for holder in tenure.holders:
+        if take[2:] == [holder.name, b"%d" % holder.lease_ms, b"%d" % tenure.slot_count]:
+            return holder.epoch
+    return 0
+
+
 def tenure_state(space: Space, name: bytes) -> tuple[dict[bytes, int], list[bytes]]:
     """Return the holders of a tenure with their epochs, and the clients that wait for it."""
     tenure = _find(space, name)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeAl
 
 from quorate.common.backend import Change
 from quorate.common.commands import Command
-from quorate.common.limits import CREATED_BYTES_PER_ELEMENT, Limits, PageLimits, remedy_for
+from quorate.common.limits import CREATED_BYTES_PER_ELEMENT, PARKING_FORMAT, Limits, PageLimits, remedy_for
 from quorate.common.reply import CommandError, NeedsLog, Reply, ReplyError
 from quorate.datatypes.pages.head import Head
 from quorate.datatypes.pages.page import PageFile, PageStore
@@ -44,6 +44,7 @@ SLOW_ELEMENT_COUNT: Final = 50_000
 class _Slices(Protocol):
     is_active: bool
     is_running: bool
+    is_abandoned: bool
 
     def offer(self, command: Command | None) -> None: ...
     def spend(self, element_count: int, total_count: int) -> None: ...
@@ -105,6 +106,15 @@ class _Moves(Protocol):
     def require_here(self, db: int, key: bytes) -> None: ...
 
 
+class _Reserved(Protocol):
+    def has(self, stored_key: bytes) -> bool: ...
+    def touches(self, db: int) -> bool: ...
+
+
+class _OnCount(Protocol[S_contra]):
+    def __call__(self, space: S_contra, *, with_services: bool) -> None: ...
+
+
 class _DeclaredKeys(Protocol):
     keyspace: str
 
@@ -148,6 +158,18 @@ class StoreCore(ABC, Generic[S]):
         self.on_slow: Callable[[], None] = lambda: None
         # Called when `slices` has a command; the same rule applies. The host or `proceed` runs it.
         self.on_long: Callable[[], None] = lambda: None
+        # Called when a command was parked or has had a step / with its id, itself and its reply at its end. The same
+        # rule applies. See `store/parking`.
+        self.on_parked_step: Callable[[], None] = lambda: None
+        self.on_parked_end: Callable[[int, Command, Reply], None] = lambda _id, _command, _reply: None
+        # If set, called before a command relies on the number of keys in a database.
+        self.on_count: _OnCount[S] | None = None
+        # Called with a read that is too expensive for one piece. If it returns True, the host runs it elsewhere.
+        self.on_long_read: Callable[[Command], bool] = lambda _command: False
+        # Called with a read that must wait for the end of the parked command.
+        self.on_reserved_read: Callable[[Command], None] = lambda _command: None
+        # Identifies the run of the node that has proposed the current entry; the host keeps it current.
+        self.origin = 0
         # Kept for `commands/scripts.py`, which creates it for the first script.
         self.interpreter: object = None
         # In ranges, what the current script may use.
@@ -202,6 +224,8 @@ class StoreCore(ABC, Generic[S]):
         # Flushed tables, which `tidy` frees step by step.
         self.waste: list[dict[bytes, Any]] = []
         self.removals = Removals()
+        # While a command is parked, the keys that must not change.
+        self.reserved: _Reserved | None = None
         # Lease → its length in ms (0: released) and index of its last renewal, since the host last took them. The host
         # measures the leases.
         self.renewals: dict[LeaseName, tuple[int, int]] = {}
@@ -284,6 +308,16 @@ class StoreCore(ABC, Generic[S]):
                 "OVERLOADED", "too many expensive commands at once; this one was not executed, try again"
             )
         self._is_admitted = True
+
+    @property
+    def _is_entry_crowded(self) -> bool:
+        return not self._is_admitted and self._entry_element_count > self.limits.entry_element_count_max // 10
+
+    def admit_script(self) -> None:
+        """Like `admit`. A script is short and cheap to log again, so it gives way to other clients much earlier."""
+        if self.format >= PARKING_FORMAT and self._is_entry_crowded:
+            self.slices.offer(self._outermost)
+        self.admit()
 
     @property
     def read_revision(self) -> int:

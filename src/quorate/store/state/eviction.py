@@ -15,6 +15,7 @@ from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.commands import needs_format
+from quorate.common.deferrals import ReservedError
 from quorate.common.reply import OK, CommandError, Reply
 from quorate.kernel.errors import Corrupt
 from quorate.store.command import COMMANDS, StoreCommand, keys_of
@@ -88,6 +89,8 @@ class Eviction:
             if self.lacks_memory(spec, space.db, args):
                 return OUT_OF_MEMORY
             checked_script = False  # as in Redis, a script that has written runs to its end
+        if self._store.reserved is not None:
+            self._require_eviction(spec, space.db, args)
         self._depth += 1
         try:
             reply = spec.handler(space, args)
@@ -112,6 +115,19 @@ class Eviction:
                 if count or len(unreported) < UNREPORTED_COUNT_MAX:
                     unreported[cell] = count + 1
 
+    def is_full(self, db: int) -> bool:
+        """Return whether a database is above its limit and nothing can be evicted."""
+        return db in self.ledgers and self.ledgers[db].is_full
+
+    def _require_eviction(self, spec: StoreCommand, db: int, args: list[bytes]) -> None:
+        """Make a command that adds data wait, if the key that must make room is reserved."""
+        ledger = self.ledgers.get(db)
+        if ledger is None or "denyoom" not in spec.flags or ledger.usage.used_bytes <= ledger.usage.ceiling_bytes:
+            return
+        is_counted = not all(key.startswith(SERVICE_PREFIX) for key in keys_of(spec, args)[spec.names_tenure :])
+        if is_counted and ledger.has_victim() and not ledger.can_evict():
+            raise ReservedError
+
     def lacks_memory(self, spec: StoreCommand, db: int, args: list[bytes]) -> bool:
         """Return whether a command would add data to a full database. Scripts and transactions check their parts."""
         if spec.name == "move":
@@ -121,8 +137,7 @@ class Eviction:
         elif spec.name == "copy":
             options = {word.upper(): value for word, value in pairwise(args[3:])}
             db = _number(options.get(b"DB", b""), db)
-        ledger = self.ledgers.get(db)
-        if ledger is None or not ledger.is_full:
+        if not self.is_full(db):
             return False
         return not all(key.startswith(SERVICE_PREFIX) for key in keys_of(spec, args))
 
@@ -141,8 +156,7 @@ class Eviction:
             CommandError: the database is full, and the script has flags, but none that allows it to run.
         """
         self._checks_script = self.is_on and flags is None
-        is_full = db in self.ledgers and self.ledgers[db].is_full
-        if is_full and flags is not None and b"allow-oom" not in flags and b"no-writes" not in flags:
+        if self.is_full(db) and flags is not None and b"allow-oom" not in flags and b"no-writes" not in flags:
             raise CommandError(OUT_OF_MEMORY.code, OUT_OF_MEMORY.text)
 
     def use_of(self, db: int, key: bytes, *, wants_frequency: bool) -> int:
@@ -177,7 +191,7 @@ class Eviction:
             usage = ledger.usage
             if usage.used_bytes > usage.ceiling_bytes:
                 self._evict(ledger, usage.ceiling_bytes)
-                has_room &= usage.used_bytes <= usage.ceiling_bytes or not ledger.has_victim()
+                has_room &= usage.used_bytes <= usage.ceiling_bytes or not ledger.can_evict()
             if usage.ceiling_bytes > usage.limit_bytes:
                 usage.ceiling_bytes = max(usage.limit_bytes, min(usage.ceiling_bytes, usage.used_bytes))
         return has_room
@@ -277,7 +291,7 @@ class Eviction:
 
 def _has_work(ledger: Ledger) -> bool:
     usage = ledger.usage
-    return usage.next_key is not None or (usage.used_bytes > usage.limit_bytes and ledger.has_victim())
+    return usage.next_key is not None or (usage.used_bytes > usage.limit_bytes and ledger.can_evict())
 
 
 def _number(text: bytes, default: int) -> int:

@@ -225,6 +225,10 @@ class Ledger:
             self._window_end = self._window[-1] + b"\0" if len(self._window) == WINDOW_COUNT else self._ranks_end
         return bool(self._window)
 
+    def can_evict(self) -> bool:
+        """Like `has_victim`, but False while the parked command has reserved the next victim."""
+        return self.has_victim() and not self.space.is_reserved(self._window[0][len(self._ranks) + _RANK.size :])
+
     @property
     def is_full(self) -> bool:
         """Whether the database is above its limit and nothing can be evicted."""
@@ -237,7 +241,7 @@ class Ledger:
         """Evict keys down to a size, for at most one step; return their number. The ledger must be settled."""
         usage, space = self.usage, self.space
         evicted_count = work_count = 0
-        while usage.used_bytes > target_bytes and work_count < STEP_KEY_COUNT and self.has_victim():
+        while usage.used_bytes > target_bytes and work_count < STEP_KEY_COUNT and self.can_evict():
             key = self._window[0][len(self._ranks) + _RANK.size :]
             record = self.record_of(key)
             assert record is not None, "a rank belongs to a record"

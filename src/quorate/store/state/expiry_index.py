@@ -57,6 +57,8 @@ class Expiries:
         self.unread: bytes | None = EXPIRY_PREFIX
         # Size of `heap` at which its outdated cells are removed.
         self._cell_count_max = 1024
+        # The cells of reserved keys that are due. They wait for the end of the parked command.
+        self._postponed: list[Cell] = []
 
     def add(self, due_ms: int, db: int, key: bytes) -> None:
         """Add the expiry time of a key. Complexity: O(log n), n cells in memory."""
@@ -78,10 +80,22 @@ class Expiries:
             self._compact()
         while (heap := self._earliest()) and heap[0][0] <= now_ms:
             is_current = self._is_current(heap)
-            _, db, key = heappop(heap)
-            if is_current:
+            _, db, key = cell = heappop(heap)
+            if is_current and self._spaces[db].is_reserved(key):
+                self._postponed.append(cell)
+            elif is_current:
                 return db, key
         return None
+
+    def release(self) -> None:
+        """Take back the postponed cells. Checkpoints may have moved each of them, so it returns to every place."""
+        if self._postponed:
+            for cell in self._postponed:
+                heappush(self.heap, cell)
+                heappush(self._frozen, cell)
+            self._postponed = []
+            self._window = []
+            self.unread = EXPIRY_PREFIX
 
     def freeze(self) -> None:
         """Set aside the times that a checkpoint stores."""

@@ -12,11 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.commands import Command, needs_format
+from quorate.common.deferrals import Reason, ReservedError
 from quorate.common.limits import (
     ARGUMENT,
     LARGE_BYTES,
     LOOKED_UP,
     ORDERED,
+    PARKING_FORMAT,
     WIDE_ARG_COUNT,
     Limits,
 )
@@ -33,10 +35,11 @@ from quorate.common.reply import (
 from quorate.kernel import FORMAT, LogIndex, RequestKey, marks
 from quorate.kernel.errors import ForeignData, QuorateError
 from quorate.store import decisions, moves
-from quorate.store.command import COMMANDS
+from quorate.store.command import COMMANDS, StoreCommand
+from quorate.store.parking import records
+from quorate.store.parking.parking import Parking
 from quorate.store.state.cache import Cache
 from quorate.store.state.checkpoint import read_checkpoint, write_checkpoint
-from quorate.store.state.core import StoreCore
 from quorate.store.state.evicted_sessions import may_begin, note_evicted
 from quorate.store.state.eviction import Eviction
 from quorate.store.state.eviction_settings import EVICTION_COMMANDS
@@ -44,10 +47,12 @@ from quorate.store.state.expiry_index import Expiries, continue_sweep
 from quorate.store.state.log_time import STAMP_MS_MASK
 from quorate.store.state.ordered_keys import Cursors, keep_plan
 from quorate.store.state.page_space import PageSpace
+from quorate.store.state.parts import StoreParts
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.slices import NeedsSlicesError, Slices
 from quorate.store.state.space import Space
+from quorate.store.state.undo import Undo
 
 if TYPE_CHECKING:
     from quorate.storage import Base
@@ -66,7 +71,7 @@ SLICE_ELEMENT_COUNT: Final = 20_000
 TIDY_KEY_COUNT: Final = 20_000
 
 
-class KeyValueStore(StoreCore[Space]):
+class KeyValueStore(StoreParts):
     """Databases over a base; see the module docstring.
 
     Example:
@@ -76,13 +81,8 @@ class KeyValueStore(StoreCore[Space]):
         [SimpleString(text='OK'), b'v']
     """
 
-    slices: Slices
-    expiries: Expiries
-    pages: PageSpace
     cache: Cache
     cursors: Cursors
-    eviction: Eviction
-    moves: moves.Moves
 
     def __init__(self, base: "Base", limits: Limits | None = None) -> None:
         """Load the last checkpoint, if there is one.
@@ -110,11 +110,20 @@ class KeyValueStore(StoreCore[Space]):
         self.plans = Plans(lambda key: self.system_space.value(key, bytes), self.limits.group_count)
         self.eviction = Eviction(self)
         self.moves = moves.Moves(self)
+        self.parking = Parking(self)
         read_checkpoint(self)
+        self.parking.open()
         self.pages.open()
         self.moves.open()
         self.on_move()
         self.on_format(self.format)
+
+    def sibling(self, base: "Base") -> "KeyValueStore":
+        """Return a store with the same limits on another base. Its queries draw other random numbers than ours."""
+        other = KeyValueStore(base, self.limits)
+        self._query_draw_count += 1
+        other._query_draw_count = self._query_draw_count << 24
+        return other
 
     def set_initial_format(self, number: int) -> None:
         """Set the format that the store has before its first entry; the default is the newest."""
@@ -150,6 +159,7 @@ class KeyValueStore(StoreCore[Space]):
         else:
             self.time_ms = max(self.time_ms, self.stamp_ms)
         self.horizon_ms = self.time_ms
+        self.parking.begin_entry(commands)
         if self.log_time.sweeps:
             continue_sweep(self)
         self._remove_due(self.limits.expire_count_max)
@@ -166,18 +176,21 @@ class KeyValueStore(StoreCore[Space]):
         replies: list[Reply] = []
         if self.eviction.is_on and not self.eviction.make_room():
             commands = ()
+        parking = self.parking
         spaces, short_bytes = self.spaces, min(LARGE_BYTES, self.limits.value_bytes_max)
         for command in commands:
             self.element_count += LOOKED_UP
             args = command.args
+            if parking.is_skipping:
+                replies.append(parking.skip(command))
             # The most frequent write needs a third of the time without the steps of `run`.
-            if (
+            elif (
                 len(args) == 3
                 and args[0] == b"SET"
                 and command.key is None
                 and len(args[2]) <= short_bytes
                 and 0 <= command.db < len(spaces)
-                and not (self.undo or self.moves.closed or self.eviction.is_on)
+                and not (self.undo or self.reserved or self.moves.closed or self.eviction.is_on)
                 and not (self.on_change and self.is_watched(command.db, args[1]))
                 and spaces[command.db].maybe_overwrite(args[1], args[2])
             ):
@@ -190,10 +203,16 @@ class KeyValueStore(StoreCore[Space]):
                         reply = self._run_and_expire(command)
                     else:
                         reply = self.run(command) if command.key is None else self._run_once(command, command.key)
+                except ReservedError as cause:
+                    self._end_command()
+                    reply = parking.wait(command, cause)
                 except NeedsSlicesError:
                     self._count_revision()  # keys may have expired
-                    self.slices.begin_write(partial(self._run_and_expire, command))
-                    break
+                    is_commit = args[0] == records.STEP
+                    if is_commit or self.format < PARKING_FORMAT:
+                        self.slices.begin_write(partial(self._run_and_expire, command), holds_values=not is_commit)
+                        break
+                    reply = self._postpone(command)
                 replies.append(reply)
             if self.element_count > self._stop_count:
                 break
@@ -201,6 +220,18 @@ class KeyValueStore(StoreCore[Space]):
         self.applied_element_count += self.element_count - start_count
         self.cache.trim()
         return replies
+
+    def _postpone(self, command: Command) -> Reply:
+        """Return the reply to a command that has reached its own limit, or that of its entry."""
+        self._end_command()
+        if self._is_entry_crowded:
+            return self.parking.defer(Reason.SKIPPED)
+        return self.parking.park(command)
+
+    def _end_command(self) -> None:
+        self._count_revision()
+        if self.eviction.is_on:
+            self.eviction.end_command()
 
     def _run_and_expire(self, command: Command) -> Reply:
         cell_count = len(self.expiries.heap)
@@ -215,6 +246,8 @@ class KeyValueStore(StoreCore[Space]):
         if key.sequence == 0:
             self.sessions.open(key.client)
             return OK
+        if self.parking.parked is not None and self.parking.parked.command.key == key:
+            return self.parking.defer(Reason.RUNNING)
         spec = COMMANDS.get(command.args[0]) if command.args else None
         if spec is not None and spec.is_readonly and spec.since <= self.format:
             return self.run(command)  # it can be repeated, so its reply is not stored
@@ -255,9 +288,13 @@ class KeyValueStore(StoreCore[Space]):
             return self.run(command)
         except NeedsLogError:
             return NEEDS_LOG
+        except ReservedError:
+            self.on_reserved_read(command)
+            return NEEDS_LOG
         except NeedsSlicesError:
             # It must not find out halfway that it needs the log.
-            if self.horizon_ms == self.time_ms or not 0 < (self.expiries.next_ms() or 0) <= self.horizon_ms:
+            is_current = self.horizon_ms == self.time_ms or not 0 < (self.expiries.next_ms() or 0) <= self.horizon_ms
+            if is_current and not self.on_long_read(command):
                 self.slices.begin_read(command)
             return NEEDS_LOG
         finally:
@@ -283,14 +320,16 @@ class KeyValueStore(StoreCore[Space]):
         try:
             if arg_count > WIDE_ARG_COUNT:
                 self.spend(ARGUMENT * arg_count)
-            if self.eviction.is_on:
+            if self.reserved is not None and self.undo is None and not self.is_querying:
+                reply = self._run_beside_parked(spec, command)
+            elif self.eviction.is_on:
                 reply = self.eviction.execute(spec, self.spaces[command.db], args)
             else:
                 reply = spec.handler(self.spaces[command.db], args)
         except CommandError as refused:
             reply = refused.reply
-        except (NeedsLogError, NeedsSlicesError, QuorateError, MemoryError, RecursionError):
-            raise  # these depend on the node, not only on the log
+        except (NeedsLogError, NeedsSlicesError, ReservedError, QuorateError, MemoryError, RecursionError):
+            raise  # the caller handles the first three; the others depend on the node, not only on the log
         except Exception as cause:
             # A defect in the command. The reply is the same on every replica. If the exception left this method, no
             # node could apply the entry, not even after a restart.
@@ -304,6 +343,13 @@ class KeyValueStore(StoreCore[Space]):
             self.eviction.end_command()
         return reply
 
+    def _run_beside_parked(self, spec: StoreCommand, command: Command) -> Reply:
+        """Run a command so that it is undone if it meets a reserved key halfway."""
+        with Undo(self):
+            if self.eviction.is_on:
+                return self.eviction.execute(spec, self.spaces[command.db], command.args)
+            return spec.handler(self.spaces[command.db], command.args)
+
     def _run_unlisted(self, command: Command) -> Reply:
         if command.args[:1] == [KEEP_PLAN] and command.db == self.system_space.db and self.format >= 3:
             keep_plan(self, command.args)
@@ -314,10 +360,14 @@ class KeyValueStore(StoreCore[Space]):
             self._count_revision()
             return reply
         if is_system and command.args[0] in moves.COMMANDS and self.format >= moves.FORMAT:
+            if self.reserved is not None:
+                raise ReservedError
             reply = self.moves.run(command.args)
-            self._count_revision()
-            if self.eviction.is_on:
-                self.eviction.end_command()
+            self._end_command()
+            return reply
+        if is_system and command.args[0] == records.STEP and self.format >= PARKING_FORMAT:
+            reply = self.parking.run(command.args)
+            self._end_command()
             return reply
         if is_system and command.args[0] in EVICTION_COMMANDS:
             return self.eviction.run(command.args)
@@ -362,6 +412,7 @@ class KeyValueStore(StoreCore[Space]):
         """
         assert all(space.frozen is None for space in self.spaces), "no checkpoint is in progress"
         self.slices.abandon()
+        self.parking.discard_draft()
         self._begin(base or self.base)
 
     def tidy(self) -> None:

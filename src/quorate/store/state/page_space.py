@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -203,6 +203,22 @@ class PageSpace(Space):
         file.bind(self.for_heads)
         self._set_state(self._state._replace(next_id=self._state.next_id + 1))
         return file
+
+    def number_from(self, next_id: int) -> None:
+        """Set the id of the next file, in the empty space of a draft."""
+        self._state = _State(next_id)
+
+    def adopt_all(self, draft: "PageSpace") -> int:
+        """Take over the changed rows of a draft and its work for the sweeper; return the id of its next file."""
+        for name in self.slices.paced(draft.dirty):
+            if name.startswith((PAGE, OWNER)):
+                entry = draft.peek(name)
+                self._write(name, None if entry is None else cast("Page | bytes", entry.value))
+        for work in self.slices.paced(draft.waiting_work()):
+            self._add_work(work)
+        if draft.dirty and not self._state.next_id:  # for `release_all`, 0 means that there are no files
+            self._set_state(self._state._replace(next_id=1))
+        return draft._state.next_id
 
     def fitted(self, value: Whole, size_bytes: int) -> Whole | Head:
         """Return a collection with this `value_bytes`, in pages if it is large. A stream knows its size."""

@@ -26,6 +26,13 @@ class Removals(dict[int, int]):
         self.clear()
         self[_OTHERS] = revision
 
+    def merge(self, other: dict[int, int]) -> None:
+        """Add the removals of another table."""
+        own_floor = self.get(_OTHERS, 0)
+        other_floor = other.get(_OTHERS, 0)
+        for bucket in self | other:
+            self[bucket] = max(self.get(bucket, own_floor), other.get(bucket, other_floor))
+
     def has_since(self, key: bytes, revision: int) -> bool:
         """Return whether a key that was absent at a revision may have been created and removed since."""
         return self.get(crc32(key) % _BUCKET_COUNT, self.get(_OTHERS, 0)) > revision

@@ -4,6 +4,9 @@ Every command first runs in one piece. One that reaches the limit for that has c
 in a greenlet, with a much higher limit. The greenlet pauses every few milliseconds. Whether a command is long, and
 whether it is refused, follows from the log. Where it pauses may differ between replicas, and changes no result.
 
+In format 4 that greenlet works on the state itself. From format 5 on it works on a private store (`store/parking`), and
+the long command of the state is only the commit that copies the changes.
+
 During a pause the state is half changed, and the command holds references into it. So while `is_active` is true, the
 host applies no entry, serves no client, and begins no checkpoint, and the cache evicts nothing. The node itself may
 still query the keys of the cluster and of services, because the commands that maintain them are never long.
@@ -18,8 +21,8 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from quorate.common.commands import Command, transaction_body
-from quorate.common.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED
-from quorate.common.reply import NeedsLog, Reply
+from quorate.common.limits import LONG_COMMANDS_FORMAT, LONG_STEP_ELEMENT_COUNT_MAX, ORDERED, PARKING_FORMAT
+from quorate.common.reply import CommandError, NeedsLog, Reply, ReplyError
 from quorate.kernel import marks
 from quorate.store.state.core import too_expensive
 from quorate.store.state.space import Store
@@ -32,6 +35,7 @@ T = TypeVar("T")
 
 PAUSE_ELEMENT_COUNT: Final = 20_000
 """The cost of one slice."""
+_SHORT_SLICES_PER_SLICE: Final = 8
 _PACED_COUNT: Final = 256
 _TURN_ELEMENT_COUNT: Final = 20_000
 # The attributes of a store that a command sets while it runs, and that a query or the host uses during a pause.
@@ -47,6 +51,15 @@ def _is_own(name: bytes) -> bool:
     return name.startswith(b"QUORATE.") and name != b"QUORATE.XREAD"  # that one is XREAD with BLOCK
 
 
+def can_be_long(command: Command, system_database: int | None) -> bool:
+    """Return False for the commands of nodes, SQL, locks and services, which are refused instead."""
+    if command.db == system_database:
+        return False
+    body = transaction_body(command.args) if command.args[0] == b"QUORATE.EXEC" else None
+    parts = [command] if body is None else body.commands
+    return not any(_is_own(part.args[0]) for part in parts if part.args)
+
+
 class Slices:
     """The long command of a store, if it has one."""
 
@@ -54,6 +67,9 @@ class Slices:
         self._store = store
         # Whether a long command has begun and not ended / whether one of its slices is running now.
         self.is_active = self.is_running = False
+        self.is_abandoned = False
+        # If set, the long read ends with this error at its next step.
+        self.read_error: ReplyError | None = None
         # The cost of the long commands of the current entry.
         self.entry_element_count = 0
         # The long write, and its reply until `proceed` takes it.
@@ -64,22 +80,19 @@ class Slices:
         self._read_replies: list[Reply | NeedsLog] = []
         self._task: greenlet | None = None
         self._left_count = 0
+        self._holds_values = True
 
     def offer(self, command: Command | None) -> None:
         """Raise NeedsSlicesError if a command that has reached a limit may begin again as a long one."""
         store, limits = self._store, self._store.limits
-        spent_count = 0 if store.is_querying else self.entry_element_count
+        spent_count = 0 if store.is_querying or store.format >= PARKING_FORMAT else self.entry_element_count
         if self.is_active or store.format < LONG_COMMANDS_FORMAT or spent_count >= limits.long_element_count_max:
             return
-        if command is None or command.db == limits.system_database:
-            return
-        body = transaction_body(command.args) if command.args[0] == b"QUORATE.EXEC" else None
-        parts = [command] if body is None else body.commands
-        if not any(_is_own(part.args[0]) for part in parts if part.args):
+        if command is not None and can_be_long(command, limits.system_database):
             raise NeedsSlicesError
 
-    def begin_write(self, run: Callable[[], Reply]) -> None:
-        """Make a write the long command."""
+    def begin_write(self, run: Callable[[], Reply], *, holds_values: bool = True) -> None:
+        """Make a write the long command. Unless it holds values of the state in its pauses, a checkpoint may go on."""
         store = self._store
 
         def write() -> None:
@@ -92,6 +105,7 @@ class Slices:
             store.applied_element_count = before_count + replayed_count
 
         self.has_write = True
+        self._holds_values = holds_values
         self._begin(write)
 
     def continue_write(self) -> list[Reply]:
@@ -105,8 +119,12 @@ class Slices:
         """Make a read the long command."""
 
         def read() -> None:
-            self._read_replies, self.read = [self._store.query(command, 0)], command
+            reply = self._store.query(command, 0)
+            self._read_replies = [self.read_error or reply]
+            self.read = command
+            self.read_error = None
 
+        self._holds_values = True
         self._begin(read)
 
     def take_read(self) -> Reply | NeedsLog:
@@ -126,12 +144,18 @@ class Slices:
     @property
     def can_step(self) -> bool:
         """Whether the next slice may run. The first waits for a checkpoint, whose end drops values from memory."""
-        return self._task is not None and all(space.frozen is None for space in self._store.all_spaces)
+        if self._task is None:
+            return False
+        return not self._holds_values or all(space.frozen is None for space in self._store.all_spaces)
 
-    def step(self) -> None:
+    def step_beside_others(self) -> None:
+        """Run a short slice, because each request of another client waits for one in each of its many turns."""
+        self.step(PAUSE_ELEMENT_COUNT // _SHORT_SLICES_PER_SLICE)
+
+    def step(self, element_count: int | None = None) -> None:
         """Run one slice. After an exception of the command the state is unusable, and `is_active` stays true."""
         assert self.can_step, "no checkpoint is in progress"
-        self._left_count = PAUSE_ELEMENT_COUNT
+        self._left_count = element_count or PAUSE_ELEMENT_COUNT
         self._enter(lambda task: task.switch())
         self.is_active = self._task is not None
 
@@ -139,6 +163,7 @@ class Slices:
         """Free what the command holds, such as a view of the state file. Only `reload` makes the state usable again."""
         self._left_count = 1 << 62
         if self._task is not None:
+            self.is_abandoned = True
             self._enter(lambda task: task.throw())
 
     def _enter(self, enter: Callable[["greenlet"], object]) -> None:
@@ -159,6 +184,8 @@ class Slices:
     def spend(self, element_count: int, total_count: int) -> None:
         """Do what `KeyValueStore.spend` does for the long command."""
         store = self._store
+        if self.read_error is not None:
+            raise CommandError(self.read_error.code, self.read_error.text)
         if element_count > LONG_STEP_ELEMENT_COUNT_MAX:
             raise too_expensive(store, element_count, LONG_STEP_ELEMENT_COUNT_MAX)
         if total_count > store.limits.long_element_count_max:
@@ -170,12 +197,16 @@ class Slices:
         """Count work of the running slice, and pause at its end."""
         self._left_count -= element_count
         if self._left_count < 0:
-            store, task = self._store, self._task
-            assert task is not None and task.parent is not None, "a slice is running"
-            inside = {name: getattr(store, name) for name in _OF_COMMAND + (_OF_HOST if store.undo else ())}
-            task.parent.switch()
-            for name, value in inside.items():
-                setattr(store, name, value)
+            self.pause()
+
+    def pause(self) -> None:
+        """End the running slice."""
+        store, task = self._store, self._task
+        assert task is not None and task.parent is not None, "a slice is running"
+        inside = {name: getattr(store, name) for name in _OF_COMMAND + (_OF_HOST if store.undo else ())}
+        task.parent.switch()
+        for name, value in inside.items():
+            setattr(store, name, value)
 
     def paced(self, items: Iterable[T]) -> Iterable[T]:
         """Return the items for a loop that reads no keys or pages, so that a long command can pause in it."""

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 import msgspec
 
 from quorate.common.backend import Change, ChangeKind
+from quorate.common.deferrals import ReservedError
 from quorate.common.limits import LOADED_BYTES_PER_ELEMENT, ORDERED
 from quorate.common.reply import WRONG_TYPE, CommandError, NeedsLogError
 from quorate.datatypes.pages.head import Head
@@ -159,6 +160,14 @@ class Space:
         """Return the entry of a key, even if it has expired."""
         return self.table[key] if key in self.table else self._load(key)
 
+    def is_reserved(self, key: bytes) -> bool:
+        """Return whether a key must not change, because the parked command uses it."""
+        return self.store.reserved is not None and self.store.reserved.has(self.prefix + key)
+
+    def _require_free(self, key: bytes) -> None:
+        if self.is_reserved(key):
+            raise ReservedError(self.prefix + key)
+
     def note_absent(self, key: bytes) -> None:
         """Record that the base certainly does not have a key, so that `find` and `put` need not search it."""
         self.table.setdefault(key, None)
@@ -187,6 +196,8 @@ class Space:
 
         The caller must record its modifications with `keep` or `on_undo_of`; of a stream only the pending entries.
         """
+        if self.store.reserved is not None and not self.store.is_querying:
+            self._require_free(key)
         value = self.value(key, kind)
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
@@ -280,6 +291,8 @@ class Space:
             size_bytes: see `Entry`.
         """
         store, old = self.store, self.find(key)
+        if store.reserved is not None:
+            self._require_free(key)
         if expires_ms is None:
             expires_ms = 0 if old is None else old.expires_ms
         if old is None:
@@ -345,6 +358,8 @@ class Space:
 
     def set_expiry(self, key: bytes, expires_ms: int) -> None:
         """Change the expiry of an existing key; 0: never."""
+        if self.store.reserved is not None:
+            self._require_free(key)
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
         entry = self.table[key]
@@ -357,6 +372,8 @@ class Space:
 
     def remove(self, key: bytes, kind: ChangeKind = "delete") -> None:
         """Remove an existing key."""
+        if self.store.reserved is not None:
+            self._require_free(key)
         old = self.table[key]
         assert old is not None, "the key exists"
         if old.expires_ms:
@@ -434,6 +451,8 @@ class Space:
         `tidy` frees the memory.
         """
         store = self.store
+        if store.reserved is not None and store.reserved.touches(self.db):
+            raise ReservedError
         if store.undo is not None:
             self.on_undo(self._restore_all, copy(self), len(store.waste))
         if self.ledger is not None:
@@ -508,5 +527,6 @@ class Space:
         if store.is_querying:
             if entry.expires_ms > store.time_ms:
                 raise NeedsLogError
+            self._require_free(key)  # the parked command began earlier, and may extend the key
             return
         self.remove(key, "expire")

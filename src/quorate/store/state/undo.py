@@ -43,6 +43,8 @@ class Undo:
     def __exit__(self, kind: type[BaseException] | None, *_cause: object) -> None:
         store, renewals = self._store, self._store.renewals
         store.undo, store.on_change, store.on_publish, store.renewals = self._outer
+        if store.slices.is_abandoned:  # the whole state is discarded
+            return
         if kind is not None:
             for step in store.slices.paced(reversed(self.steps)):
                 step()

@@ -9,7 +9,7 @@ from quorate.doors.resp.wire import DoorReply
 from quorate.store import COMMANDS, CommandError, ReplyError
 
 
-class _Asker:
+class Asker:
     """Holds the later requests of a connection until this one is answered."""
 
     defers_reads = False
@@ -19,11 +19,13 @@ class _Asker:
         connection.set_waiting(is_waiting=True)
 
     def complete(self, reply: Any) -> None:
+        """Send the reply."""
         if self._connection.transport is not None:
             self._connection.set_waiting(is_waiting=False)
             self._connection.reply(reply)
 
     def flush(self) -> None:
+        """Write it, and continue with the later requests."""
         # A waiting request must not reach the coordinator while that is still answering this one.
         if self._connection.backlog_count or self._connection.is_closing:
             self._connection.flush_soon()
@@ -73,7 +75,7 @@ def _sql(connection: Connection, args: list[bytes], *, right: bytes) -> DoorRepl
         return attached
     if len(args) >= 4:
         server.last_messages[connection.id] = [args[1], args[3], user, right]
-    server.backend.admin(b"SQL", [args[1], args[2], user, right, attached], _Asker(connection))
+    server.backend.admin(b"SQL", [args[1], args[2], user, right, attached], Asker(connection))
     return NO_REPLY
 
 

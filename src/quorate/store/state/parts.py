@@ -1,0 +1,29 @@
+"""A store with the classes of its parts, for code that needs more of them than commands do."""
+
+from abc import abstractmethod
+from typing import TYPE_CHECKING
+
+from quorate.store.moves import Moves
+from quorate.store.state.core import StoreCore
+from quorate.store.state.eviction import Eviction
+from quorate.store.state.expiry_index import Expiries
+from quorate.store.state.page_space import PageSpace
+from quorate.store.state.slices import Slices
+from quorate.store.state.space import Space
+
+if TYPE_CHECKING:
+    from quorate.storage import Base
+
+
+class StoreParts(StoreCore[Space]):
+    """The base class of `KeyValueStore`, which creates the parts."""
+
+    slices: Slices
+    expiries: Expiries
+    pages: PageSpace
+    eviction: Eviction
+    moves: Moves
+
+    @abstractmethod
+    def sibling(self, base: "Base") -> "StoreParts":
+        """Return a store with the same limits on another base."""
