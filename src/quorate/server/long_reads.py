@@ -136,7 +136,7 @@ class LongReads:
                     await asyncio.sleep(parked_writes.PAUSE_S)
             finally:
                 store.slices.abandon()
-                self._state.waste += [space.table for space in store.all_spaces if space.table]
+                self._state.discard(*(space.table for space in store.all_spaces))
         if read.id in self.reads:
             reply = store.slices.take_read()
             self._finish(read, deferred(Reason.RESERVED, store.parking.parked_id) if reply is NEEDS_LOG else reply)

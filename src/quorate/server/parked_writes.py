@@ -139,7 +139,7 @@ class ParkedWrites:
             if span.start[0] != SYSTEM_DB:  # there, a wider span could have locks
                 span = parking.progress.reserved.widened(span)
             return steps.step(steps.RESERVE, self._long_id, *span)
-        if isinstance(draft.reply, ReplyError) and draft.reply.code == "TOOLARGE":  # it has changed nothing
+        if draft.is_undone and isinstance(draft.reply, ReplyError):  # no other node has to compute that
             return _abandonment(self._long_id, draft.reply)
         if self._waits_for_peers():
             return None

@@ -9,6 +9,7 @@ import pytest
 from quorate.lab.processes.programs import program
 from tests.acceptance.libraries.test_failover import HERE, python_for
 from tests.contract.conftest import RealCluster, free_ports
+from tests.contract.test_runaway_scripts import light_sql_client
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 
@@ -47,5 +48,6 @@ def test_a_backlog_gives_the_results_of_redis(library, node_count, tmp_path):
         assert expected[0] == COUNT
         leader = cluster.wait_for_leader()
         term = cluster.wait(leader.status, "a status")["term"]
-        assert observe(library, "Quorate", leader.redis) == expected
+        with light_sql_client(cluster):
+            assert observe(library, "Quorate", leader.redis) == expected
         assert cluster.wait(leader.status, "a status")["term"] == term

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import redis
 
@@ -135,3 +136,31 @@ def flood_of_pipelines(drill, leader):
     assert any(counts)
     assert all(int(value or 0) >= count for value, count in zip(stored, counts, strict=True))
     expect_in_time(last_epoch == epoch, "a flood without an election")
+
+
+def runaway_script(drill, leader):
+    """Orders go on beside an endless script. A restore from that time, and the operator, undo what it has written."""
+    script = "redis.call('SET', KEYS[1], 'half') while not redis.call('GET', 'cache:ready') do end"
+
+    def run_away():
+        with redis.Redis.from_url(f"redis://{leader.redis}", socket_timeout=600) as client:
+            for _ in range(20):  # as an application that tries again when the budget has ended
+                try:
+                    client.eval(script, 1, STRANGER)
+                except redis.ResponseError as error:
+                    if not str(error).startswith("TOOLARGE"):
+                        return str(error)
+        return "it was never killed"
+
+    pool = ThreadPoolExecutor()
+    ending = pool.submit(run_away)
+    pool.shutdown(wait=False)
+    drill.wait(lambda status: status["long_commands"], "long command")
+    drill.wait_for_orders()
+    acknowledged = drill.acknowledged()
+    drill.wait_for_archive()
+    with drill.restored(drill.repository) as restored:
+        compare(restored, acknowledged)
+        assert restored.nodes[1].status()["long_commands"] == []
+    drill.until(lambda: drill.operate("cluster kill-command") and ending.done(), "end of the script")
+    assert "killed by user" in ending.result()

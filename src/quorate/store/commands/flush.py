@@ -60,8 +60,8 @@ def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
 
 
 def _flush_one(space: Space, name: bytes, *, is_sparing: bool) -> None:
-    if space.store.on_count is not None:
-        space.store.on_count(space, with_services=not is_sparing)
+    if space.store.draft is not None:
+        space.store.draft.count_keys(space, with_services=not is_sparing)
     spared_count = space.service_count if is_sparing else 0
     if spared_count == space.count > 0:
         return
@@ -120,7 +120,9 @@ def _log(space: Space, name: bytes, spared_count: int) -> None:
         report = partial(log.warning, "%s, including the state of services: %s", text, kinds)
     else:
         report = partial(log.info, "%s%s", text, f" and kept {spared_count} keys of services" if spared_count else "")
-    if space.store.undo is None:
+    if space.store.draft is not None:
+        space.store.draft.defer(report)
+    elif space.store.undo is None:
         report()
     else:
         space.store.undo.defer(report)

@@ -160,15 +160,15 @@ def _range_scan(space: Space, args: list[bytes]) -> Reply:
 
 @command("RANDOMKEY", 1, "readonly", works_in=Where.DEFAULT)
 def _randomkey(space: Space, _args: list[bytes]) -> Reply:
-    if space.store.on_count is not None:
-        space.store.on_count(space, with_services=True)
+    if space.store.draft is not None:
+        space.store.draft.count_keys(space, with_services=True)
     return random_key(space)
 
 
 @command("DBSIZE: includes expired keys that are not yet removed", 1, "readonly fast", works_in=Where.ANYWHERE)
 def _dbsize(space: Space, _args: list[bytes]) -> Reply:
-    if space.store.on_count is not None:
-        space.store.on_count(space, with_services=True)
+    if space.store.draft is not None:
+        space.store.draft.count_keys(space, with_services=True)
     return space.count
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from quorate.common.backend import Change
 from quorate.common.commands import Command, transaction, transaction_body
-from quorate.common.reply import Reply
+from quorate.common.reply import Reply, ReplyError
 from quorate.datatypes.values import Entry, due_of, encode_entry
 from quorate.kernel import LogIndex
 from quorate.storage import MemoryBase
@@ -27,7 +27,7 @@ from quorate.store.state.page_space import PAGE_DB
 from quorate.store.state.parts import StoreParts
 from quorate.store.state.space import Space
 
-# The revision of the commit is not known yet. Versions above this one mark the keys that the draft has changed.
+# The revision of the commit is not known yet. So a draft counts from this one, and the commit shifts its versions.
 _FIRST_REVISION: Final = 1 << 62
 _LISTED_COUNT: Final = 128
 
@@ -99,6 +99,8 @@ class Draft:
 
     def __init__(self, state: StoreParts, parked: Parked, progress: Progress) -> None:
         self.is_complete = False
+        # Whether the command has failed in a way that must leave no change.
+        self.is_undone = False
         self.reply: Reply = None
         self._state = state
         self._parked = parked
@@ -106,8 +108,8 @@ class Draft:
         self._wanted: KeySpan | None = None
         # The counts of the state on which those of the draft are based.
         self._key_counts = list(parked.key_counts)
-        # Changes, and published messages with their channels.
-        self._events: list[Change | tuple[bytes, bytes]] = []
+        # What observers learn at the commit.
+        self._events: list[Change | Callable[[], object]] = []
         self._base = _ReservedKeys(state, self._require)
         self._store = self._make_store()
         self._store.slices.begin_write(partial(self._store.run, _without_conditions(parked.command)))
@@ -128,8 +130,8 @@ class Draft:
             space.count = client_count + service_count
             space.service_count = service_count
         store.on_change = self._events.append
-        store.on_publish = lambda channel, message: self._events.append((channel, message))
-        store.on_count = self._count_keys
+        store.on_publish = lambda channel, message: self.defer(partial(self._publish, channel, message))
+        store.draft = self
         return store
 
     def _require(self, span: KeySpan) -> None:
@@ -137,7 +139,11 @@ class Draft:
             self._wanted = span
             self._store.slices.pause()
 
-    def _count_keys(self, space: Space, *, with_services: bool) -> None:
+    def defer(self, report: Callable[[], object]) -> None:
+        """Call a function at the commit."""
+        self._events.append(report)
+
+    def count_keys(self, space: Space, *, with_services: bool) -> None:
         """Reserve a database, and count the keys that other clients have added or removed until then."""
         before, services, after = thirds(space.db)
         current = self._state.spaces[space.db]
@@ -172,11 +178,15 @@ class Draft:
         if not slices.is_active:
             (self.reply,) = slices.continue_write()
             self.is_complete = True
+            if self.is_undone and not isinstance(self.reply, ReplyError):
+                self.reply = ReplyError("ERR", "transaction undone, because of an internal error in one of its scripts")
 
     def discard(self) -> None:
-        """End the run, and leave its tables to `tidy`."""
+        """End the run, and free its memory."""
         self._store.slices.abandon()
-        self._state.waste += [space.table for space in self._store.all_spaces if space.table]
+        for space in self._store.all_spaces:
+            self._state.discard(space.table, space.dirty)
+        self._state.discard(self._base.expiries)
         self._events.clear()
 
     def commit(self) -> None:
@@ -199,9 +209,7 @@ class Draft:
         for key in self._state.slices.paced(source.dirty):
             entry = source.table[key]
             if entry is not None:
-                if entry.version <= _FIRST_REVISION:  # its change was undone
-                    continue
-                entry.version += shift
+                entry.version = _shifted(entry.version, shift)
             old_expiry_ms = self._base.expiries.get(source.prefix + key)
             if source.flushed and source.flushed.covers(key):
                 old_expiry_ms = None
@@ -209,11 +217,14 @@ class Draft:
             if target.ledger is not None:
                 target.ledger.changed[key] = None
 
+    def _publish(self, channel: bytes, message: bytes) -> None:
+        if self._state.on_publish is not None:
+            self._state.on_publish(channel, message)
+
     def _report(self, shift: int) -> None:
         state = self._state
         for event in state.slices.paced(self._events):
             if not isinstance(event, Change):
-                if state.on_publish is not None:
-                    state.on_publish(*event)
+                event()
             elif state.on_change is not None:
                 state.on_change(replace(event, revision=event.revision + shift))

@@ -199,8 +199,9 @@ class Parking:
             store.slices.pause()
         if not draft.is_complete:
             return _UNRESERVED
-        store.reserved = None
-        draft.commit()
+        if not draft.is_undone:
+            store.reserved = None
+            draft.commit()
         return draft.reply
 
     def _answer(self, parked: Parked, run: Callable[[], Reply]) -> None:

@@ -44,7 +44,6 @@ SLOW_ELEMENT_COUNT: Final = 50_000
 class _Slices(Protocol):
     is_active: bool
     is_running: bool
-    is_abandoned: bool
 
     def offer(self, command: Command | None) -> None: ...
     def spend(self, element_count: int, total_count: int) -> None: ...
@@ -111,8 +110,11 @@ class _Reserved(Protocol):
     def touches(self, db: int) -> bool: ...
 
 
-class _OnCount(Protocol[S_contra]):
-    def __call__(self, space: S_contra, *, with_services: bool) -> None: ...
+class _Draft(Protocol[S_contra]):
+    is_undone: bool
+
+    def count_keys(self, space: S_contra, *, with_services: bool) -> None: ...
+    def defer(self, report: Callable[[], object]) -> None: ...
 
 
 class _DeclaredKeys(Protocol):
@@ -162,8 +164,8 @@ class StoreCore(ABC, Generic[S]):
         # rule applies. See `store/parking`.
         self.on_parked_step: Callable[[], None] = lambda: None
         self.on_parked_end: Callable[[int, Command, Reply], None] = lambda _id, _command, _reply: None
-        # If set, called before a command relies on the number of keys in a database.
-        self.on_count: _OnCount[S] | None = None
+        # Set if this is the private store of a parked command.
+        self.draft: _Draft[S] | None = None
         # Called with a read that is too expensive for one piece. If it returns True, the host runs it elsewhere.
         self.on_long_read: Callable[[Command], bool] = lambda _command: False
         # Called with a read that must wait for the end of the parked command.

@@ -47,7 +47,7 @@ from quorate.store.state.expiry_index import Expiries, continue_sweep
 from quorate.store.state.log_time import STAMP_MS_MASK
 from quorate.store.state.ordered_keys import Cursors, keep_plan
 from quorate.store.state.page_space import PageSpace
-from quorate.store.state.parts import StoreParts
+from quorate.store.state.parts import TIDY_KEY_COUNT, StoreParts
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans
 from quorate.store.state.sessions import Sessions
 from quorate.store.state.slices import NeedsSlicesError, Slices
@@ -68,7 +68,6 @@ RAISE_FORMAT: Final = b"QUORATE.FORMAT"
 
 # Cost after which `apply` returns early, between two commands, to yield to the event loop: a few milliseconds.
 SLICE_ELEMENT_COUNT: Final = 20_000
-TIDY_KEY_COUNT: Final = 20_000
 
 
 class KeyValueStore(StoreParts):

@@ -1,7 +1,7 @@
 """A store with the classes of its parts, for code that needs more of them than commands do."""
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.store.moves import Moves
 from quorate.store.state.core import StoreCore
@@ -14,6 +14,8 @@ from quorate.store.state.space import Space
 if TYPE_CHECKING:
     from quorate.storage import Base
 
+TIDY_KEY_COUNT: Final = 20_000
+
 
 class StoreParts(StoreCore[Space]):
     """The base class of `KeyValueStore`, which creates the parts."""
@@ -23,6 +25,14 @@ class StoreParts(StoreCore[Space]):
     pages: PageSpace
     eviction: Eviction
     moves: Moves
+
+    def discard(self, *tables: dict[bytes, Any]) -> None:
+        """Free tables of a sibling; large ones later, in the steps of `tidy`."""
+        for table in tables:
+            if len(table) > TIDY_KEY_COUNT:
+                self.waste.append(table)
+            else:
+                table.clear()
 
     @abstractmethod
     def sibling(self, base: "Base") -> "StoreParts":

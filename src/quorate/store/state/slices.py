@@ -67,7 +67,6 @@ class Slices:
         self._store = store
         # Whether a long command has begun and not ended / whether one of its slices is running now.
         self.is_active = self.is_running = False
-        self.is_abandoned = False
         # If set, the long read ends with this error at its next step.
         self.read_error: ReplyError | None = None
         # The cost of the long commands of the current entry.
@@ -163,7 +162,6 @@ class Slices:
         """Free what the command holds, such as a view of the state file. Only `reload` makes the state usable again."""
         self._left_count = 1 << 62
         if self._task is not None:
-            self.is_abandoned = True
             self._enter(lambda task: task.throw())
 
     def _enter(self, enter: Callable[["greenlet"], object]) -> None:

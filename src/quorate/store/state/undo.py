@@ -4,6 +4,9 @@
 or `Space.on_undo_of`; a paged one is restored from copies of its pages. Values, versions and expiry times are
 restored. The revision of the store is not, and the order within a hash or set may differ, in the same way on every
 replica.
+
+The draft of a parked command needs no such log, which would take most of its memory. Whatever undoes a script also
+undoes the transaction around it, so the draft is discarded as a whole.
 """
 
 from collections.abc import Callable
@@ -36,15 +39,18 @@ class Undo:
 
     def __enter__(self) -> Self:
         store = self._store
+        if store.draft is not None:
+            return self
         store.undo, store.renewals = self, {}
         store.on_change, store.on_publish = self._delayed(store.on_change), self._delayed(store.on_publish)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_cause: object) -> None:
         store, renewals = self._store, self._store.renewals
-        store.undo, store.on_change, store.on_publish, store.renewals = self._outer
-        if store.slices.is_abandoned:  # the whole state is discarded
+        if store.draft is not None:
+            store.draft.is_undone |= kind is not None
             return
+        store.undo, store.on_change, store.on_publish, store.renewals = self._outer
         if kind is not None:
             for step in store.slices.paced(reversed(self.steps)):
                 step()
