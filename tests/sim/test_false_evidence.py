@@ -122,6 +122,7 @@ def test_a_wrong_time_that_all_nodes_believe_brings_no_deleted_key_back():
         for step_s, wait_s in ((MONTH_S, 15), (-MONTH_S, 2)):
             bed.jump(step_s)
             await asyncio.sleep(wait_s)
+        assert [bed.node(host).keyspaces["k"].counters()["tombstones"] for host in bed.hosts[:2]] == [1, 1]
         bed.hosts[2].restart()
         await asyncio.sleep(3)
         assert await bed.ask("GET k:deleted") is None
