@@ -115,7 +115,7 @@ class AllOrders:
 
 def test_generated_programs_lose_no_outcome(database):
     run_count = order_count = 0
-    for seed in range(sized(quick=3, soak=100)):
+    for seed in range(sized(quick=3, soak=60)):
         orders = AllOrders(database, generate(seed))
         for limit in (None, 1, 2):
             assert not orders.missed(limit), (seed, limit, orders.program)

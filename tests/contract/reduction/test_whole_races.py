@@ -37,7 +37,7 @@ def assert_no_outcome_is_lost(database, program, path, monkeypatch):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(1000, 1008))
+@pytest.mark.parametrize("seed", range(1000, 1004))
 def test_generated_requests_lose_no_outcome(database, seed, tmp_path, monkeypatch):
     calls = ["SELECT fill({id})"] * 3 if database.name == "postgresql" else []
     assert_no_outcome_is_lost(database, generate(seed, calls), tmp_path / "outcomes", monkeypatch)

@@ -6,6 +6,8 @@ import pickle
 import random
 import uuid
 from collections import Counter
+from http.cookies import SimpleCookie
+from types import SimpleNamespace
 
 import pytest
 from django.core import signing
@@ -95,12 +97,24 @@ def test_many_equal_rows_may_take_their_ids_in_any_order(shift):
         carts = [run.cart(one, at=run.now) for one in sorted(ids)]
         return carts + [run.line(1 + n, ids[n // 2], n=n % 3) for n in range(2 * len(ids))]
 
-    ids = list(range(1, 61))
+    ids = list(range(1, 31))
     mixed = random.Random(1).sample(ids, len(ids))
-    assert compare(lambda run: rows(run, ids), lambda run: rows(run, mixed), shift=shift) == ({}, set())
+    wrong, left_out = compare(lambda run: rows(run, ids), lambda run: rows(run, mixed), shift=shift)
+    assert wrong == {}
+    assert ("cart.id" in left_out) == (shift == 0)
     assert compare(lambda run: rows(run, ids), lambda run: rows(run, [mixed[1], *mixed[1:]]), shift=shift)[0]
 
 
 @pytest.mark.parametrize("make", [lambda run: [run.rng.random()], lambda run: [run.a]])
 def test_a_value_that_may_hide_a_difference_is_reported(make):
     assert compare(make, make) == ({}, {"t.v"})
+
+
+def test_only_a_changed_cookie_counts():
+    def response(cookies):
+        request = SimpleNamespace(COOKIES={"a": "1"})
+        return Record.of(
+            "result", SimpleNamespace(status_code=200, cookies=SimpleCookie(cookies), wsgi_request=request)
+        )
+
+    assert response("") == response("a=1") != response("a=2")

@@ -239,7 +239,7 @@ class _Pairing:
         old = self._fixtures.get(name, "")
         for gap, part in filled:
             # A token or a time of the fixtures is not a new one, however much it looks like one.
-            must_be_new = gap.kind != "id" and len(gap.text) >= _UNIQUE_LENGTH and gap.text not in old
+            must_be_new = not gap.family.startswith("ids") and len(gap.text) >= _UNIQUE_LENGTH and gap.text not in old
             if must_be_new and (f"\n{text}\n" in old or (len(part) >= _UNIQUE_LENGTH and part in old)):
                 return None
         return [(name, gap, part) for gap, part in filled]
@@ -348,7 +348,7 @@ class Comparison:
             # A process draws the same random numbers in every order. So a token that no reference has may be
             # more than chance, such as an encrypted amount.
             is_opaque = gap.kind == "token" and text not in self._tokens and not _UUID.fullmatch(text)
-            if gap.kind == "unknown" or is_opaque:
+            if gap.kind == "unknown" or is_opaque or (gap.kind == "unshifted id" and text != gap.text):
                 self.left_out.add(name)
             else:
                 self.loose[gap.kind].add(name)

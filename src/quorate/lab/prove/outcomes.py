@@ -116,8 +116,11 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
             else b""
         )
         parts = {"status": value.status_code, "location": getattr(value, "headers", {}).get("Location"), "body": body}
-        if isinstance(cookies := getattr(value, "cookies", None), SimpleCookie) and cookies:
-            parts["cookies"] = {name: cookie.value for name, cookie in cookies.items()}
+        if isinstance(cookies := getattr(value, "cookies", None), SimpleCookie):
+            sent = getattr(getattr(value, "wsgi_request", None), "COOKIES", {})
+            # To set a cookie again changes nothing for the browser.
+            if changed := {name: one.value for name, one in cookies.items() if one.value != sent.get(name)}:
+                parts["cookies"] = changed
         return parts
     names = (
         getattr(value, "__struct_fields__", None)

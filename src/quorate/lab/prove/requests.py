@@ -38,6 +38,7 @@ REAL_S_MAX: Final = 300
 _RECHECK_COUNT_MAX: Final = 6
 
 _COUNTED_ONLY: Final = {"mock": "the arguments of the mock", "queue": "the jobs that still wait in the queue"}
+_EXPIRY_READS: Final = ("TTL ", "PTTL ", "EXPIRETIME ", "PEXPIRETIME ")
 _LOOSE: Final = {"token": "tokens are renamed in", "time": "times may differ by the duration of a run in"}
 Request = Callable[..., object]
 
@@ -338,6 +339,9 @@ class _Proof:
         self._card.simulated_s += trace.simulated_s
         self._notes |= trace.notes
         self._left_out |= trace.left_out
+        for point in trace.points:
+            if point.kind == "call" and point.text.startswith(_EXPIRY_READS):
+                self._left_out.add(f"the time to live that {point.line} reads; only whether a key expires is compared")
         for kind, _, name in (record.subject.partition(" ") for record in trace.outcome - self._stage.before):
             if kind in _COUNTED_ONLY and name and not self._comparison.is_ignored(f"{kind} {name}"):
                 self._left_out.add(f"{_COUNTED_ONLY[kind]} {name}")

@@ -196,9 +196,10 @@ class Stage:
         coordinator = pkgutil.resolve_name("quorate.server.sql.coordinator:Coordinator")
         new_ids = coordinator._new_ids
         first_ids: dict[str, int] = {}
+        first_rank = 100 if self.servers.links.schemas else 1  # the sequences of PostgreSQL have the low ones
 
         def shifted_ids(owner: object, transaction: object, table: str, id_count: int, lowest: int) -> Any:
-            first = first_ids.setdefault(table, lowest + ID_SHIFT * (len(first_ids) + 1))
+            first = first_ids.setdefault(table, lowest + ID_SHIFT * (first_rank + len(first_ids)))
             return new_ids(owner, transaction, table, id_count, max(first, lowest))
 
         coordinator._new_ids = shifted_ids

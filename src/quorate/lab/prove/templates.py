@@ -34,7 +34,7 @@ Spans: TypeAlias = tuple[tuple[float, float], ...]
 class Gap(NamedTuple):
     """A part of a value that differs between equivalent runs."""
 
-    kind: Literal["id", "token", "time", "unknown"]
+    kind: Literal["id", "unshifted id", "token", "time", "unknown"]
     # Its text in the first run.
     text: str
     # A regular expression with one group.
@@ -52,6 +52,7 @@ class Template:
     """A value with its gaps, from its text in a run and in the repetitions of that run."""
 
     def __init__(self, texts: Sequence[str], spans: Sequence[Spans]) -> None:
+        self._texts = texts
         self._spans = spans
         parts = list(self._split(texts))
         self.gaps = [part for part in parts if isinstance(part, Gap)]
@@ -60,7 +61,8 @@ class Template:
     def fill(self, text: str, spans: Spans) -> list[tuple[Gap, str]] | None:
         """Return what the value of another run has in each gap, or None if it does not fit."""
         found = self._pattern.fullmatch(text)
-        if found is None or text == "None" or text.startswith("raises "):
+        is_absent = text == "None" or text.startswith("raises ")
+        if found is None or (is_absent and text not in self._texts):
             return None
         filled = list(zip(self.gaps, found.groups(), strict=True))
         for gap, part in filled:
@@ -94,7 +96,9 @@ class Template:
         if len(marks) == len(texts):
             table = marks[0]["table"]
             shift = round((int(marks[-1]["id"]) - int(marks[0]["id"])) / ID_SHIFT)
-            yield from (f"<new {table} ", Gap("id", marks[0]["id"], r"(\d+)", f"ids {shift or table}"), ">")
+            # Without a shift, the code may have chosen the id itself.
+            gap = Gap("id" if shift else "unshifted id", marks[0]["id"], r"(\d+)", f"ids {shift or table}")
+            yield from (f"<new {table} ", gap, ">")
         elif len(set(texts)) == 1:
             yield texts[0]
         elif any(re.fullmatch(f"{ISO_TIME}|{_FRACTION}", text) for text in texts):

@@ -1,0 +1,28 @@
+"""Verdicts and cards for the keys of a real Redis."""
+
+import runpy
+from functools import partial
+
+import pytest
+
+from quorate.lab.prove import race
+
+pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.soak]
+
+LIBRARY = """import pickle, secrets, time
+def remember(keys, name, item):
+    session = pickle.loads(keys.get(name) or pickle.dumps({}))
+    keys.set(name, pickle.dumps(session | {item: time.time(), "token": secrets.token_hex()}), ex=600)
+"""
+
+
+def test_a_lost_key_of_a_session_names_the_lines_of_its_package(keys, redis_url, tmp_path):
+    path = tmp_path / "site-packages" / "store.py"
+    path.parent.mkdir()
+    path.write_text(LIBRARY)
+    remember = partial(runpy.run_path(str(path), run_name="visits.store")["remember"], keys)
+    card = race(partial(remember, "ann", "tea"), partial(remember, "ann", "milk"), redis=redis_url)
+    assert "key ann race visits/store.py:3 (request 1): GET ann visits/store.py:4" in " ".join(card.summary().split())
+    card = race(partial(remember, "ann", "tea"), partial(remember, "bob", "milk"), redis=redis_url, runs=3)
+    assert card.verdict == "held"
+    assert "left out" not in str(card)
