@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from quorate.lab.finder import Replays
     from quorate.sim import World
     from quorate.workers.app import App
     from quorate.workers.skipping import SkippingDatabase, SyncSkippingDatabase
@@ -53,6 +54,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="run one seed in fresh processes and report the first callback that differs",
     )
+    add = parser.getgroup("quorate-races", "finding races").addoption
+    add("--find-races", action="store_true", help="after the suite, race and crash its writing requests")
+    add("--races-budget", metavar="SECONDS", type=float, default=300, help="time for the search (default: 300)")
+    add("--races-switches", metavar="COUNT", type=int, default=1, help="interruptions in a race (default: 1)")
+    add("--races-accept", action="store_true", help="search, and add the new findings to the accepted ones")
+    add("--races-file", metavar="PATH", default="accepted-races.txt", help="accepted findings (default: %(default)s)")
+    add("--races-redis", metavar="URL", action="append", default=[], help="a Redis database that the search may change")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -69,8 +77,12 @@ def pytest_load_initial_conftests(
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Load the simulator if one of its options is given."""
+    """Load the simulator or the race finder if one of its options is given."""
     _add_asyncio_fixture(config)
+    if config.option.find_races or config.option.races_accept:
+        from quorate.lab.finder import start_finder
+
+        start_finder(config)
     if any(value for name, value in vars(config.option).items() if name.startswith("sim_")):
         _settings(config)
 
@@ -284,6 +296,14 @@ def world() -> Iterator["World"]:
 
     with World(settings.recipe.seed if settings.recipe is not None else 0, patch=True) as made:
         yield made
+
+
+@pytest.fixture
+def quorate_replay(pytestconfig: pytest.Config) -> "Replays":
+    """Race or crash one request of another test, as the tests do that `--find-races` prints."""
+    from quorate.lab.finder import Replays
+
+    return Replays(pytestconfig)
 
 
 @pytest.fixture

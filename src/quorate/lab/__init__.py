@@ -12,6 +12,7 @@ museum      planted bugs; hunts searches for them (`quorate lab museum`)
 compare     `quorate lab compare`: replication designs under the same faults
 elections, membership, locks   experiments on leaders, on failure detection and on locks
 prove       `quorate prove`: a user's own code with a fault at every await
+finder      `pytest --find-races`: races and crashes the requests of an existing suite
 explore     `quorate lab explore`: every state of a small scope
 show        `quorate lab show`: one mechanism, step by step
 maelstrom   nodes and tests that speak Maelstrom's protocol

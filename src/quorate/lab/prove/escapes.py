@@ -14,6 +14,18 @@ from quorate.lab.prove.points import Points, has_django
 from quorate.sim import World, _running_incarnation
 
 
+def _effect(points: Points, what: str, is_safe: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
+    """Return a hook that refuses calls as outside effects."""
+
+    def hook(call: Callable[[], Any], *args: object) -> Any:
+        if is_safe(*args):
+            return call()
+        points.has_outside_effect = True
+        raise points.escape(what)
+
+    return hook
+
+
 def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
     """Refuse other databases, other hosts, and sockets that were open before the proof, except for some drivers."""
 
@@ -37,11 +49,12 @@ def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
             points.wrap(sys.modules[name], "connect", points.escaping(other))
     for kind in (socket.socket, sys.modules["ssl"].SSLSocket):
         for name in ("send", "sendall", "sendto", "sendmsg"):
-            points.wrap(kind, name, points.escaping("uses a real connection; replace it with a stand-in in `outside`"))
+            points.wrap(kind, name, _effect(points, "uses a real connection; replace it with a stand-in in `outside`"))
 
     def find(call: Callable[[], Any], _world: World, name: object, asker: Any) -> Any:
         found = call()
         if found is None or (found is asker and name not in (asker.ip, asker.name)):
+            points.has_outside_effect = True
             points.escape(f"connects to {name}, which is not simulated; replace that call with a stand-in in `outside`")
         return found
 
@@ -52,11 +65,11 @@ def refuse_files(points: Points) -> None:
     """Refuse to change or lock files. All runs would share them."""
     what = "changes or locks a file; replace that call with a stand-in in `outside`"
     for name in ("remove", "unlink", "rename", "replace", "mkdir", "rmdir", "link", "symlink", "truncate"):
-        points.wrap(os, name, points.escaping(what))
+        points.wrap(os, name, _effect(points, what))
     for name in ("flock", "lockf"):
-        points.wrap(fcntl, name, points.escaping(what))
+        points.wrap(fcntl, name, _effect(points, what))
     points.wrap(
-        os, "open", points.escaping(what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
+        os, "open", _effect(points, what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
     )
 
 

@@ -171,6 +171,8 @@ class Points(contextlib.ExitStack):
         super().__init__()
         self.watcher: Watcher | None = None
         self.tables = Tables()
+        # Whether the code has tried to use the network or to change a file.
+        self.has_outside_effect = False
         self._transactions: dict[object, _Transaction] = {}
         self.wrap(dbapi.Cursor, "execute", self._execute)
         for name in ("executemany", "executescript"):

@@ -126,7 +126,13 @@ def _title(requests: Sequence[Request]) -> str:
 
 
 def prove_requests(
-    target: str, requests: Sequence[Request], scenario: Scenario, schedule: str | None, *, is_empty: bool = False
+    target: str,
+    requests: Sequence[Request],
+    scenario: Scenario,
+    schedule: str | None,
+    *,
+    is_empty: bool = False,
+    make_proof: "Callable[..., _Proof] | None" = None,
 ) -> Card:
     """Return the card of the kind "race" or "crash". The cluster begins empty, or with the fixtures of the test."""
     is_race = scenario.kind == "race"
@@ -141,12 +147,13 @@ def prove_requests(
         raise UsageError('ignore=["*"] needs an invariant; otherwise nothing is checked')
     plan = None if schedule is None else _plan_of(schedule, is_race=is_race)
     card, fixtures = Card(target, scenario.kind, dict.fromkeys(claims, 0)), Fixtures(is_empty=is_empty)
+    make_proof = make_proof or _Proof
     with RealAccess(redis=scenario.redis, allow_database=scenario.allow_database) as access:
         access.open_redis()
         try:
             while True:
                 try:
-                    return in_child(lambda: _Proof(card, requests, scenario, Stage(fixtures, access)).search(plan))
+                    return in_child(lambda: make_proof(card, requests, scenario, Stage(fixtures, access)).search(plan))
                 except Missing as missing:
                     [store] = missing.args
                 for keeper in access.keepers:

@@ -1,0 +1,123 @@
+"""A search that goes on after a failure, so that an accepted finding does not hide a new one in the same request."""
+
+import dataclasses
+import functools
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from quorate.kernel.errors import UsageError
+from quorate.lab.prove.card import Card
+from quorate.lab.prove.cures import crash_cure, find_race
+from quorate.lab.prove.forks import NoVerdict
+from quorate.lab.prove.interleaving import Plan, Trace
+from quorate.lab.prove.requests import Request, _Proof, prove_requests
+from quorate.lab.prove.source import Scenario
+from quorate.sim import Unsimulated
+
+
+class OutsideEffect(UsageError):
+    """The request has tried to use the network, a file or a child process, and was stopped."""
+
+
+class Failure(NamedTuple):
+    """A run with a wrong outcome."""
+
+    card: Card
+    # The lines and tables of the statements that explain it; empty if they are not known.
+    cause: tuple[str, ...]
+
+
+@dataclass
+class SurveyCard(Card):
+    """The card of a whole search. Its own `refuted` stays empty."""
+
+    # For each subject, such as a table or "response", the first run in which it is wrong.
+    failures: dict[str, Failure] = field(default_factory=dict)
+    is_out_of_time: bool = False
+    has_no_effect: bool = False
+
+
+def real_time_s() -> float:
+    """Return the time of a clock that neither the simulator nor a test's frozen time replaces."""
+    return os.times().elapsed
+
+
+def survey(name: str, requests: Sequence[Request], scenario: Scenario, deadline_s: float) -> SurveyCard:
+    """Search until the end, or until a `real_time_s`. Raise OutsideEffect, NoVerdict or UsageError."""
+    card = prove_requests(name, requests, scenario, None, make_proof=functools.partial(_Survey, deadline_s))
+    if not isinstance(card, SurveyCard):
+        raise NoVerdict(card.obstacle)
+    return card
+
+
+class _Survey(_Proof):
+    def __init__(self, deadline_s: float, card: Card, *args: Any) -> None:
+        self._deadline_s = deadline_s
+        self._whole = SurveyCard(card.target, card.kind, dict(card.tested))
+        self._calm: Trace | None = None
+        super().__init__(self._whole, *args)
+
+    def _run(self, plan: Plan) -> Trace:
+        if real_time_s() >= self._deadline_s:
+            self._whole.is_out_of_time = True
+            raise NoVerdict("the budget has ended")
+        trace = super()._run(plan)
+        if not self._has_effect and not trace.errors:
+            self._whole.has_no_effect = True
+            raise NoVerdict(f"the request writes nothing; {self._ending}")
+        self._calm = self._calm or trace
+        return trace
+
+    def _perform(self, plan: Plan) -> Trace:
+        try:
+            return super()._perform(plan)
+        except NoVerdict as obstacle:
+            if self._stage.points.has_outside_effect:
+                raise OutsideEffect(str(obstacle)) from None
+            # The simulator itself refuses child processes and `open` for writing.
+            refusal = getattr(obstacle.__context__, "__cause__", None)
+            if isinstance(refusal, PermissionError):
+                raise OutsideEffect(f"the code writes to {refusal.filename}") from None
+            if isinstance(refusal, Unsimulated):
+                raise OutsideEffect(str(refusal)) from None
+            raise
+
+    def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
+        # An `assert` of a view is an error like any other here, and not the invariant of a test.
+        trace.violation = ""
+        new = {name: text for name, text in (wrong or {}).items() if _subject(name, trace) not in self._whole.failures}
+        if new:
+            failure = self._failure(trace, new | (wrong or {}), schedule)
+            self._whole.failures.update({_subject(name, trace): failure for name in new})
+        return super()._judge(trace, {}, schedule)
+
+    def _failure(self, trace: Trace, wrong: dict[str, str], schedule: str) -> Failure:
+        """Make the card that a search would have if it ended at this run."""
+        assert self._calm is not None, "a run has been made"
+        whole = self._whole
+        card = dataclasses.replace(whole, tested=dict(whole.tested), refuted={}, faults=whole.faults.copy())
+        self._card = card
+        super()._judge(trace, wrong, schedule)
+        if card.kind == "race":
+            self._explain(trace, wrong)
+            pair = find_race(trace.events, wrong)
+            points = [pair.first.point, pair.second.point] if pair else []
+        else:
+            victim = next(one.actor for one in trace.events if one.remark == "crash")
+            card._remarks.append(("cure", crash_cure(self._calm.events, victim, has_retry=False)))
+            points = [one for one in self._calm.points if one.committed]
+        self._card = whole
+        return Failure(card, tuple(dict.fromkeys(f"{one.line} {sorted(one.subjects)}" for one in points)))
+
+
+def _subject(name: str, trace: Trace) -> str:
+    """Return a name that does not depend on which of the two requests has lost."""
+    kind, _, actor = name.partition(" ")
+    if kind != "result" or not actor:
+        return name
+    fields = [one for record in trace.outcome if record.subject == name for one in record.fields]
+    if actor in trace.errors or (".status", "500") in fields:
+        return "error"
+    return "response"

@@ -1,0 +1,145 @@
+"""Numbers the requests of each test, and notes which tables they write."""
+
+import contextlib
+import re
+from collections import Counter
+from collections.abc import Generator, Iterator
+from typing import Any, Final
+
+import msgspec
+import pytest
+
+from quorate.lab.finder.clients import ClientRequest, watch_clients, without_ids, wrap
+from quorate.lab.prove.patching import when_imported
+
+# The attribute of a test's report that has its requests. xdist sends it to the controller.
+REQUESTS: Final = "quorate_requests"
+_READING_METHODS: Final = ("GET", "HEAD", "OPTIONS")
+# This only ranks the requests, so a match inside a literal does no harm.
+_WRITE: Final = re.compile(
+    r"\b(?:(?:INSERT(?: OR \w+)?|MERGE)\s+INTO|DELETE\s+FROM|(?<!FOR )UPDATE)\s+[^\s(]+", re.IGNORECASE
+)
+
+
+class Position(msgspec.Struct, frozen=True):
+    """Finds a request again in another run of its test."""
+
+    test: str
+    # From 1. Each fixture counts by itself, because one with a wider scope runs only for some tests.
+    number: int
+    fixture: str = ""
+
+
+class SeenRequest(msgspec.Struct):
+    """A request that writes, or whose method says that it may."""
+
+    position: Position
+    method: str
+    route: str
+    writes: set[str] = set()
+    # Whether Django empties the database after its test, and so deletes the rows of the migrations.
+    is_flushed: bool = False
+    # Why it cannot be searched, or "".
+    obstacle: str = ""
+
+    @property
+    def name(self) -> str:
+        """Such as "POST /coupons/<int:pk>"."""
+        return f"{self.method} {self.route}"
+
+
+class Numbering:
+    """A plugin that gives each request its position."""
+
+    def __init__(self) -> None:
+        self._test = ""
+        self._fixtures = [""]
+        self._counts: Counter[str] = Counter()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        """Begin to count."""
+        self._test = item.nodeid
+        if getattr(item.config.option, "loadgroup", False) and item.get_closest_marker("xdist_group"):
+            self._test = item.nodeid.rpartition("@")[0]
+        self._counts.clear()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, Any]:
+        """Count for a fixture."""
+        self._fixtures.append(fixturedef.argname)
+        try:
+            return (yield)
+        finally:
+            self._fixtures.pop()
+
+    def next_position(self) -> Position:
+        """Count a request."""
+        fixture = self._fixtures[-1]
+        self._counts[fixture] += 1
+        return Position(self._test, self._counts[fixture], fixture)
+
+
+class Watch(Numbering):
+    """The plugin of each process that runs the suite. It makes no query of its own."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._seen: list[SeenRequest] = []
+        self._current: SeenRequest | None = None
+        watch_clients(self)
+        when_imported("django.db.backends.utils", self._watch_django)
+        when_imported("sqlalchemy", self._watch_sqlalchemy)
+
+    @contextlib.contextmanager
+    def around(self, request: ClientRequest) -> Iterator[None]:
+        """See `Listener`. A request that a view makes is part of the outer one."""
+        if self._current is not None:
+            yield
+            return
+        seen = SeenRequest(self.next_position(), request.method, without_ids(request.path))
+        self._current = seen
+        try:
+            yield
+        finally:
+            self._current = None
+            if seen.writes or seen.method not in _READING_METHODS:
+                self._seen.append(seen)
+
+    def on_route(self, pattern: str) -> None:
+        """See `Listener`."""
+        if self._current is not None:
+            self._current.route = pattern
+
+    def _watch_django(self, module: Any) -> None:
+        def execute(real: Any, cursor: Any, sql: object, *args: object) -> Any:
+            if self._current is not None:
+                self._current.is_flushed |= not any(block._from_testcase for block in cursor.db.atomic_blocks)
+                self._on_statement(sql, cursor.db.vendor, is_in_quorate=hasattr(cursor.db, "_join"))
+            return real(cursor, sql, *args)
+
+        wrap(module.CursorWrapper, "_execute", execute)
+        wrap(module.CursorWrapper, "_executemany", execute)
+
+    def _watch_sqlalchemy(self, sqlalchemy: Any) -> None:
+        def execute(connection: Any, _cursor: object, sql: str, *_: object) -> None:
+            engine = connection.engine
+            self._on_statement(sql, engine.name, is_in_quorate=engine.driver.startswith("quorate"))
+
+        sqlalchemy.event.listen(sqlalchemy.engine.Engine, "before_cursor_execute", execute)
+
+    def _on_statement(self, sql: object, vendor: str, *, is_in_quorate: bool) -> None:
+        if (seen := self._current) is None:
+            return
+        seen.writes.update(_WRITE.findall(str(sql)))
+        if vendor != "postgresql" and not is_in_quorate:
+            seen.obstacle = f"the test uses {vendor}; run the suite on PostgreSQL or on Quorate"
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """Attach the requests to the last report of a test."""
+        report = yield
+        if report.when == "teardown":
+            setattr(report, REQUESTS, msgspec.to_builtins(self._seen))
+            self._seen = []
+        return report

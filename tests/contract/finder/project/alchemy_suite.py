@@ -1,0 +1,42 @@
+import os
+
+import pytest
+from sqlalchemy import create_engine, text
+
+engine = create_engine(os.environ["ROWS"].replace("postgresql:", f"postgresql+{os.environ.get('DRIVER')}:"))
+
+
+@pytest.fixture(autouse=True)
+def _account():
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE IF NOT EXISTS account (id int PRIMARY KEY, balance int)"))
+        connection.execute(text("DELETE FROM account"))
+        connection.execute(text("INSERT INTO account VALUES (1, 0)"))
+
+
+def deposit(number: int, body: dict):
+    with engine.begin() as connection:
+        balance = connection.scalar(text(f"SELECT balance FROM account WHERE id = {number}")) + body["amount"]
+        connection.execute(text(f"UPDATE account SET balance = {balance} WHERE id = {number}"))
+    return {"balance": balance}
+
+
+def test_flask():
+    import flask
+
+    app = flask.Flask(__name__)
+    app.post("/bank/<int:number>")(lambda number: deposit(number, flask.request.json))
+    with app.app_context(), app.test_client() as client:
+        assert client.post("/bank/1", json={"amount": 5}).json == {"balance": 5}
+
+
+def test_starlette():
+    from fastapi import APIRouter, FastAPI
+    from fastapi.testclient import TestClient
+
+    router = APIRouter()
+    router.post("/{number}")(deposit)
+    app = FastAPI()
+    app.include_router(router, prefix="/bank")
+    with TestClient(app) as client:
+        assert client.post("/bank/1", json={"amount": 5}).json() == {"balance": 5}

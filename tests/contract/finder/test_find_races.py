@@ -1,0 +1,152 @@
+"""`pytest --find-races` on the suites in `project`, by a user of PostgreSQL that is not a superuser."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from tests.contract.races.conftest import url  # noqa: F401
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+
+class Project:
+    def __init__(self, path, rows):
+        self.path = shutil.copytree(Path(__file__).parent / "project", path)
+        self.rows = rows
+        (path / "pytest.ini").write_text("[pytest]\npython_files = *_suite.py\n")
+
+    def run(self, *args, status, **variables):
+        command = [sys.executable, "-m", "pytest", "-q", "-p", "quorate.pytest_plugin", *args]
+        variables |= {"ROWS": self.rows, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+        done = subprocess.run(
+            command, cwd=self.path, env=os.environ | variables, capture_output=True, text=True, timeout=500
+        )
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def django(self, *args, **options):
+        return self.run("-p", "pytest_django.plugin", "--ds=settings", *args, **options)
+
+    def find(self, tests, *args, **options):
+        return self.django("django_suite.py", "-k", tests, "--find-races", "--races-budget=inf", *args, **options)
+
+    def paste_tests(self, report):
+        (self.path / "printed.py").write_text("\n".join(re.findall(r"^def test_.*\n(?: .*\n)+", report, re.MULTILINE)))
+
+    def query(self, sql):
+        with psycopg.connect(self.rows) as connection:
+            return connection.execute(sql).fetchall()
+
+
+@pytest.fixture
+def project(tmp_path, url):  # noqa: F811
+    made = Project(tmp_path / "project", url)
+    yield made
+    made.rows = url
+    assert not made.query("SELECT datname FROM pg_database WHERE datname ~ 'quorate_races'")
+
+
+def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
+    report = project.find("Basic", "--junitxml=suite.xml", status=1)
+
+    races, crashes = report.split("new findings of crashes")
+    assert "race POST /redeem/<int:shop> -> shop_order" in races
+    assert "quorate_replay.race(test, request=3).check()" in races
+    assert "crash POST /redeem/<int:shop> -> shop_order" in crashes
+    assert "2 requests: 1 refuted, 1 held up to 1 switch" in report
+    assert "1 passed" in report
+    assert 'errors="0" failures="0" skipped="0"' in (project.path / "suite.xml").read_text()
+
+
+def test_requests_beyond_the_budget_are_counted(project):
+    assert project.find("Basic", "--races-budget=0", status=0).count("2 requests: 2 beyond the budget") == 2
+
+
+def test_without_its_option_the_finder_is_not_imported(project):
+    check = "assert not [name for name in sys.modules if name.startswith(('quorate.lab', 'quorate.sim'))]"
+    (project.path / "plain.py").write_text(f"import sys\ndef test_modules():\n    {check}\n")
+
+    assert "find-races" not in project.run("plain.py", status=0)
+
+
+@pytest.mark.soak
+def test_a_search_that_the_budget_cuts_does_not_hold(project):
+    assert project.find("Basic", "--races-budget=1e-9", status=0).count("2 requests: 2 beyond the budget") == 2
+
+
+@pytest.mark.soak
+def test_printed_tests_fail_until_the_code_is_fixed(project):
+    project.paste_tests(project.find("in_a_fixture", status=1))
+
+    output = project.django("printed.py", status=1)
+
+    assert "shop_order: 1 too many" in output
+    assert "shop_order: 1 too few" in output
+    assert "2 passed" in project.django("printed.py", status=0, VERSION="fixed")
+
+
+@pytest.mark.soak
+def test_an_accepted_finding_survives_an_edit_and_does_not_hide_a_new_one(project):
+    project.find("webtest", "--races-accept", status=0)
+    views = project.path / "shop/views.py"
+    views.write_text("\n\n" + views.read_text())
+
+    assert project.find("webtest", status=0).count("0 new findings, 1 accepted") == 2
+    assert "shop_gift: 1 too many" in project.find("webtest", status=1, VERSION="worse")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("driver", ["psycopg2", "quorate"])
+def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
+    args = ["-p", "xdist.plugin", "-n2"]
+    if driver == "quorate":
+        project.rows = f"quorate:///app?directory={project.path}/data"
+        args = []
+
+    report = project.find("test_more", *args, status=1, DRIVER=driver)
+
+    assert report.count("1 new finding, 0 accepted\n  4 requests: 3 refuted, 1 wrote nothing") == 2, report
+    assert "race POST /api -> shop_order" in report
+
+
+@pytest.mark.soak
+def test_what_cannot_be_searched_is_counted_and_has_no_second_effect(project):
+    report = project.find("gap", status=1)
+
+    assert report.count("5 requests: 3 skipped for outside effects, 2 without a verdict") == 2, report
+    assert (project.path / "exports").read_text() == "file\nprocess\n"
+
+
+@pytest.mark.soak
+def test_a_suite_on_sqlite_is_told_what_to_change(project):
+    project.rows = "sqlite://"
+
+    assert "the test uses sqlite; run the suite on PostgreSQL" in project.find("Basic", status=0)
+
+
+@pytest.mark.soak
+def test_the_end_of_the_second_process_fails_the_session(project):
+    report = project.find("test_exit", status=3)
+
+    assert "1 request: 1 without a verdict" in report
+    assert "no second time" in report
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("client", "driver", "route"), [("flask", "psycopg2", "<int:number>"), ("starlette", "psycopg", "{number}")]
+)
+def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, driver, route):
+    report = project.run(f"alchemy_suite.py::test_{client}", "--find-races", status=1, DRIVER=driver)
+    project.paste_tests(report)
+
+    assert f"race POST /bank/{route} -> account" in report
+    assert "1 request: 1 held\n" in report
+    assert "balance=5 instead of balance=10" in project.run("printed.py", status=1, DRIVER=driver)
+    assert project.query("SELECT balance FROM account") == [(5,)]
