@@ -12,13 +12,16 @@ pytestmark = [pytest.mark.soak, pytest.mark.real]
     ("options", "status", "words"),
     [([], 0, "acknowledged orders exist"), (["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000")],
 )
-def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, options, status, words):
+@pytest.mark.parametrize("rows", [[], ["--postgresql"]], ids=["quorate", "postgresql"])
+def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows, options, status, words):
     monkeypatch.setenv("QUORATE_USER", "of-another-cluster")
     monkeypatch.setenv("QUORATE_PASSWORD", "its-password")
-    command = [sys.executable, "-m", "quorate", "demo", *options]
+    monkeypatch.setenv("PGSERVICE", "of-another-server")
+    command = [sys.executable, "-m", "quorate", "demo", *rows, *options]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
     assert result.returncode == status, result.stdout + result.stderr
     report = (tmp_path / "demo/report.html").read_text()
     for text in (words, "kill-web", "kill-worker", "lose-disk", "cut-links", "kill-leader"):
         assert text in report
-    assert "demo --serve" in result.stdout
+    assert ("kill-rows" in report) == bool(rows)
+    assert " ".join(["demo", *rows, "--serve"]) in result.stdout

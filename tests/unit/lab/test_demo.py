@@ -99,3 +99,14 @@ def test_make_demo_installs_what_the_demo_needs():
     needed = required_by([*project["dependencies"], *extras["demo"], *extras["django"], "hatchling", "editables"])
     listed = set(re.search(r"DEMO_PACKAGES :=(.*)", (ROOT / "Makefile").read_text().replace("\\\n", ""))[1].split())
     assert listed == needed if sys.version_info < (3, 12) else listed >= needed
+
+
+def test_a_demo_that_cannot_use_postgresql_says_why_and_keeps_the_last_data(tmp_path, monkeypatch):
+    with deployed(tmp_path, has_bug=False, keeps_data=False) as first:
+        assert first.postgres is None
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    for keeps_data, words in ((False, "install the postgresql package"), (True, "has its rows in Quorate")):
+        later = deployed(tmp_path, has_bug=False, keeps_data=keeps_data, on_postgresql=True)
+        with pytest.raises(UsageError, match=words), later:
+            pass
+    assert first.cluster.exists()

@@ -8,12 +8,13 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel import NodeId, errors
+from quorate.lab.demo.postgres import ShopPostgres, find_programs, shop_postgres
 from quorate.lab.demo.web import request
 from quorate.lab.processes import Children, free_address, supervised
 from quorate.lab.systems import Leadership
@@ -25,12 +26,14 @@ NODES: Final = (NodeId(1), NodeId(2), NodeId(3))
 _NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}
 _SHOP: Final = "quorate.lab.demo.shop"
 _LOCK_FILE: Final = ".quorate-demo"
+_POSTGRES_DATA: Final = "postgresql"
 
 
 class Deployment:
     """Starts and asks the processes."""
 
-    def __init__(self, directory: Path, holds: Path, *, has_bug: bool) -> None:
+    def __init__(self, directory: Path, holds: Path, postgres: ShopPostgres | None, *, has_bug: bool) -> None:
+        self.postgres = postgres
         self.cluster, self.logs, self.holds = directory / "cluster", directory / "logs", holds
         self.logs.mkdir(exist_ok=True)
         if not self.cluster.exists():
@@ -47,12 +50,15 @@ class Deployment:
             "SHOP_DATABASE": f"quorate://{','.join(one.redis for one in self.listen.values())}/shop",
             "SHOP_HAS_BUG": "1" if has_bug else "",
             "SHOP_HOLDS": str(holds),
+            "SHOP_POSTGRESQL": "" if postgres is None else str(postgres.host),
         }
 
     async def start(self) -> None:
         """Start everything, and wait until the shop shows its page."""
         for node in NODES:
             self.start_node(node)
+        if self.postgres is not None:
+            await self.start_postgres(self.postgres)
         await self.wait_until_healthy()
         web = f"gunicorn {_SHOP}.wsgi --bind {self.shop} --workers 2 --threads 8 --preload --no-control-socket"
         for number, command in ((4, web), (5, "django quorate_worker --processes 2")):
@@ -63,6 +69,12 @@ class Deployment:
     def start_node(self, node: NodeId) -> None:
         """Start one node."""
         self._start(node, [sys.executable, "-m", "quorate", "serve", "--config", f"node-{node}.toml"])
+
+    async def start_postgres(self, postgres: ShopPostgres) -> None:
+        """Start PostgreSQL, and wait for the end of its recovery."""
+        postgres.start()
+        while not postgres.is_ready():
+            await self.pause()
 
     def _start(self, number: NodeId, command: list[str]) -> None:
         log = self.logs / f"{_NAMES[number]}.log"
@@ -107,14 +119,23 @@ def _with_free_ports(paths: list[Path]) -> Iterator[tuple[Path, str]]:
 
 
 @contextmanager
-def deployed(directory: Path, *, has_bug: bool, keeps_data: bool) -> Iterator[Deployment]:
+def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql: bool = False) -> Iterator[Deployment]:
     """Yield a deployment that has not started, and kill its processes afterwards.
 
     Raises:
-        UsageError: an extra is missing, or the directory has other files, or another demo uses it.
+        UsageError: an extra or PostgreSQL is missing, or the directory has other files, or another demo uses it.
     """
     if not (find_spec("django") and find_spec("gunicorn")):
         raise errors.UsageError("the demo needs Django and gunicorn: install Quorate with the extra 'demo'")
+    if keeps_data and (directory / "cluster").exists():
+        has_postgresql = (directory / _POSTGRES_DATA).exists()
+        if on_postgresql and not has_postgresql:
+            raise errors.UsageError(f"the shop in {directory} has its rows in Quorate; omit --postgresql or --serve")
+        on_postgresql = has_postgresql
+    if on_postgresql:  # before the data of the last demo is removed
+        find_programs()
+        if not (find_spec("psycopg") or find_spec("psycopg2")):
+            raise errors.UsageError("--postgresql needs psycopg: install Quorate with the extra 'postgresql'")
     directory.mkdir(parents=True, exist_ok=True)
     if not (directory / _LOCK_FILE).exists() and any(directory.iterdir()):
         raise errors.UsageError(f"{directory} contains files that are not from a demo; choose another --output")
@@ -124,10 +145,15 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool) -> Iterator[De
         except BlockingIOError:
             raise errors.UsageError(f"another demo runs in {directory}; stop it, or choose another --output") from None
         if not keeps_data:
-            for name in ("cluster", "logs"):
+            for name in ("cluster", "logs", _POSTGRES_DATA):
                 shutil.rmtree(directory / name, ignore_errors=True)
             for name in ("report.html", "history.jsonl", "books.json"):
                 (directory / name).unlink(missing_ok=True)
-        deployment = Deployment(directory, Path(holds), has_bug=has_bug)
-        with closing(deployment.children):
+        with ExitStack() as stack:
+            postgres = None
+            if on_postgresql:
+                log = directory / "logs" / "postgresql.log"
+                postgres = stack.enter_context(shop_postgres(directory / _POSTGRES_DATA, log))
+            deployment = Deployment(directory, Path(holds), postgres, has_bug=has_bug)
+            stack.enter_context(closing(deployment.children))
             yield deployment

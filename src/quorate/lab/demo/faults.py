@@ -11,6 +11,7 @@ from quorate.kernel import NodeId, errors
 from quorate.lab.demo.buyers import Buyers
 from quorate.lab.demo.deployment import Deployment
 from quorate.lab.demo.holds import held
+from quorate.lab.demo.postgres import ShopPostgres
 from quorate.lab.demo.web import request
 from quorate.lab.load import FaultSpan
 
@@ -46,11 +47,21 @@ class ShopFaults:
             with self._span(name, f"before its {place} commits"):
                 await self._wait_for_orders()
             await self._wait_for_orders()
+        if self._deployment.postgres is not None:
+            await self._kill_postgres(self._deployment.postgres)
+            await self._wait_for_orders()
         # The disk is lost first, so that the later majorities depend on the node that was rebuilt.
         for fault in (self._lose_disk, self._cut_links, self._kill_leader):
             await fault(await self._deployment.wait_until_healthy())
             await self._wait_for_orders()
         await self._deployment.wait_until_healthy()
+
+    async def _kill_postgres(self, postgres: ShopPostgres) -> None:
+        async with held(self._deployment.holds, "receipt"):
+            postgres.kill()
+        with self._span("kill-rows", "PostgreSQL, during a receipt"):
+            await self._deployment.start_postgres(postgres)
+            await self._wait_for_orders()
 
     async def _lose_disk(self, leader: NodeId) -> None:
         with self._span("lose-disk", f"node {leader} (leader), rebuilt"):

@@ -26,21 +26,25 @@ _TITLE = "A Django shop on three nodes"
 _PHASE_TIMEOUT_S = 240
 
 
-def run_demo(directory: Path, console: Console, *, has_bug: bool) -> int:
+def run_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql: bool) -> int:
     """Run the demo in a new cluster; return 0 if it is valid, 1 if invalid, and 2 if unknown.
 
     Raises:
         Unreachable: a process ended by itself, or the shop stopped serving.
     """
-    with deployed(directory, has_bug=has_bug, keeps_data=False) as deployment, asyncio.Runner() as runner:
+    with (
+        deployed(directory, has_bug=has_bug, keeps_data=False, on_postgresql=on_postgresql) as deployment,
+        asyncio.Runner() as runner,
+    ):
         runner.run(_start(deployment, console))
         demo = _Demo(deployment, console)
         runner.run(demo.load(has_bug=has_bug))
         console.print("Waiting for the last jobs, and checking the books.")
         result = demo.judge(runner.run(_final_books(deployment)), directory)
     hit_count = sum(call.result is True for call in result.calls)
+    title = f"{_TITLE} and PostgreSQL" if on_postgresql else _TITLE
     texts = {
-        "title": _TITLE,
+        "title": title,
         "subtitle": f"{len(BUYERS)} buyers · 2 web processes · 2 workers · {result.updates.count} orders · "
         f"{result.reads.count} pages, {hit_count} from the cache" + " · with the planted bug" * has_bug,
         "finding": "The books are wrong",
@@ -50,13 +54,16 @@ def run_demo(directory: Path, console: Console, *, has_bug: bool) -> int:
         "footer": "This file works offline. The history is in history.jsonl, and the final rows are in books.json.",
     }
     write_report(result, texts)
-    print_card(console, result, _TITLE)
+    print_card(console, result, title)
     return result.exit_status
 
 
-def serve_demo(directory: Path, console: Console, *, has_bug: bool) -> None:
+def serve_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql: bool) -> None:
     """Run the shop until Ctrl-C, with the data of the last demo if there is any."""
-    with deployed(directory, has_bug=has_bug, keeps_data=True) as deployment, asyncio.Runner() as runner:
+    with (
+        deployed(directory, has_bug=has_bug, keeps_data=True, on_postgresql=on_postgresql) as deployment,
+        asyncio.Runner() as runner,
+    ):
         runner.run(_start(deployment, console))
         console.print("Ctrl-C stops them; the data stays.")
         with contextlib.suppress(KeyboardInterrupt):
@@ -77,6 +84,8 @@ async def _phase(deployment: Deployment, what: str) -> AsyncIterator[None]:
 
 async def _start(deployment: Deployment, console: Console) -> None:
     console.print("Starting three nodes, and a Django shop with two web processes and two workers.")
+    if deployment.postgres is not None:
+        console.print("Its rows are in PostgreSQL. The nodes have its cache, tasks and workflows.")
     async with _phase(deployment, "start"):
         await deployment.start()
     console.out(f"  shop     http://{deployment.shop}/", highlight=False)

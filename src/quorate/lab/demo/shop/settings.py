@@ -1,15 +1,31 @@
-"""The settings of the shop. Its tables, cache, tasks and workflows are in one cluster."""
+"""The settings of the shop. Its cache, tasks and workflows are in one cluster, by default with its tables."""
 
 import os
 import secrets
 from pathlib import Path
 
-DATABASES = {"default": {"ENGINE": "quorate.django", "NAME": os.environ["SHOP_DATABASE"], "CONN_MAX_AGE": None}}
-CACHES = {"default": {"BACKEND": "quorate.django.cache.QuorateCache"}}
+SHOP_POSTGRESQL = os.environ["SHOP_POSTGRESQL"]
+_CLUSTER = os.environ["SHOP_DATABASE"]
+
+if SHOP_POSTGRESQL:
+    _ROWS = {"ENGINE": "django.db.backends.postgresql", "HOST": SHOP_POSTGRESQL, "NAME": "shop", "USER": "shop"}
+    for _name in list(os.environ):
+        if _name.startswith("PG"):  # PGHOSTADDR or PGSERVICE would lead to another server
+            del os.environ[_name]
+else:
+    _ROWS = {"ENGINE": "quorate.django", "NAME": _CLUSTER}
+DATABASES = {"default": {**_ROWS, "CONN_MAX_AGE": None}}
+CACHES = {"default": {"BACKEND": "quorate.django.cache.QuorateCache", "LOCATION": _CLUSTER}}
 TASKS = {
     "default": {
         "BACKEND": "quorate.django.tasks.QuorateBackend",
-        "OPTIONS": {"ATTEMPTS": None, "BACKOFF": (0.5, 2), "LEASE": 8, "WORKFLOWS": [f"{__package__}.work.fulfil"]},
+        "OPTIONS": {
+            "LOCATION": _CLUSTER,
+            "ATTEMPTS": None,
+            "BACKOFF": (0.5, 2),
+            "LEASE": 8,
+            "WORKFLOWS": [f"{__package__}.work.fulfil"],
+        },
     }
 }
 INSTALLED_APPS = ["quorate.django", __package__]

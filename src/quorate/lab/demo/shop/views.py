@@ -38,7 +38,6 @@ def catalogue(_request: HttpRequest) -> HttpResponse:
     return HttpResponse(f'<title>Shop</title><h1>Shop</h1>{offers}<a href="/books">All rows</a>')
 
 
-@transaction.atomic
 def _place(number: int, buyer: str, product: str, quantity: int) -> int:
     # The planted bug omits the lock, so another order can take stock between this read and `save`.
     products = Product.objects if settings.SHOP_HAS_BUG else Product.objects.select_for_update()
@@ -57,19 +56,30 @@ def orders(request: HttpRequest) -> HttpResponse:
     form = OrderForm(request.POST)
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
+    is_committing = False
     try:
-        return JsonResponse({"stock_left": _place(**form.cleaned_data)}, status=201)
+        with transaction.atomic():
+            stock_left = _place(**form.cleaned_data)
+            is_committing = True
     except OperationalError as error:
-        return JsonResponse({"error": str(error)}, status=500 if isinstance(error.__cause__, CommitUnknown) else 503)
+        # PostgreSQL's driver does not say whether a commit that has failed may have happened.
+        is_unknown = is_committing if settings.SHOP_POSTGRESQL else isinstance(error.__cause__, CommitUnknown)
+        return JsonResponse({"error": str(error)}, status=500 if is_unknown else 503)
+    return JsonResponse({"stock_left": stock_left}, status=201)
 
 
 def books(_request: HttpRequest) -> HttpResponse:
     """Show how much background work remains, and all rows."""
+    ticket_count = 0
+    if settings.SHOP_POSTGRESQL:  # first, because these become jobs and runs
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM quorate_tickets WHERE state = 'new'")
+            [ticket_count] = cursor.fetchone()
     jobs = client().queue("shop:default").counts()
     run_count = len(list(client().workflow_runs(fulfil, status="running")))
     return JsonResponse(
         {
-            "unfinished_count": jobs.ready + jobs.delayed + jobs.running + run_count,
+            "unfinished_count": ticket_count + jobs.ready + jobs.delayed + jobs.running + run_count,
             "stock": dict(Product.objects.values_list("name", "stock")),
             "cents": dict(Account.objects.values_list("name", "cents")),
             "orders": list(Order.objects.annotate(receipt_count=Count("receipt")).order_by("id").values()),
