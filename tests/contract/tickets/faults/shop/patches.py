@@ -1,0 +1,60 @@
+"""Places inside the protocol at which a test can hold a process, and planted bugs."""
+
+from common import reach
+
+from quorate.services.tickets import Duty, TicketSource, relay, statements
+from quorate.services.tickets.evidence import RunEvidence
+from quorate.services.tickets.jobs import JobTicket
+from quorate.services.tickets.offers import Offer
+
+
+def answering(value):
+    async def method(*_):
+        return value
+
+    return method
+
+
+BUGS = {
+    "the sweep drops tickets": (statements, "TAKE_DUE", statements.DELETE_DUE.partition("RETURNING")[0]),
+    "rows commit without a receipt": (Duty, "_insert_receipt", lambda *_: True),
+    "a mark counts as a receipt": (Offer, "_without_receipts", answering([])),
+    "a job does not need its ticket": (JobTicket, "check", answering(value=True)),
+    "a run does not check its commits": (RunEvidence, "check", answering({})),
+}
+
+
+def plant(bug):
+    owner, name, value = BUGS[bug]
+    assert hasattr(owner, name)
+    setattr(owner, name, value)
+
+
+def followed_by(method, place):
+    def call(duty, *args):
+        result = method(duty, *args)
+        reach(f"{'job' if duty.ticket_source else 'step'} {place}")
+        return result
+
+    return call
+
+
+def add_places():
+    relay._EXIT_S = 0  # what a producer has not offered at its end is left to the sweep
+    wake = TicketSource.wake
+    make = Offer.make
+
+    def held_wake(source, ticket_ids):
+        if ticket_ids:
+            reach("before offer")
+        wake(source, ticket_ids)
+
+    async def held_make(offer):
+        fates = await make(offer)
+        reach("after offer")
+        return fates
+
+    TicketSource.wake = held_wake
+    Offer.make = held_make
+    Duty._insert_receipt = followed_by(Duty._insert_receipt, "before commit")
+    Duty._commit_with_receipt = followed_by(Duty._commit_with_receipt, "after commit")
