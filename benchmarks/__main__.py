@@ -118,12 +118,16 @@ def tasks(
     ] = None,
     nodes: int = 3,
     rounds: int = 5,
+    rows: Annotated[Literal["quorate", "postgresql", "both"], typer.Option(help="Where our rows are.")] = "both",
 ) -> None:
     """Compare Django's tasks with Celery on Redis and with a queue in PostgreSQL."""
     from benchmarks.tasks import compare_tasks
+    from benchmarks.ticket_tasks import compare_tickets
     from quorate.runtime import run
 
-    run(compare_tasks(peers and peers.absolute(), typer.echo, node_count=nodes, round_count=rounds))
+    for place, compare in (("quorate", compare_tasks), ("postgresql", compare_tickets)):
+        if rows in {place, "both"}:
+            run(compare(peers and peers.absolute(), typer.echo, node_count=nodes, round_count=rounds))
 
 
 @app.command()

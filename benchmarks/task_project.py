@@ -16,14 +16,15 @@ from django.core.management import call_command
 from django.db import connection, transaction
 
 SYSTEM, DATABASE, BROKER = json.loads(os.environ["TASK_PROJECT"])
+IS_QUORATE = SYSTEM in {"quorate", "quorate without tickets"}
 DATABASES = {"default": {**DATABASE, "CONN_MAX_AGE": None}}
 INSTALLED_APPS = {"quorate": ["quorate.django"], "procrastinate": ["procrastinate.contrib.django"]}.get(SYSTEM, [])
-TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend"}}
+TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": BROKER}}}
 
 
 def declare(function: Any) -> Any:
     """Make a function a task."""
-    if SYSTEM == "quorate":
+    if IS_QUORATE:
         return importlib.import_module("quorate.django.tasks.framework").base.task(function)
     return app.task(function)
 
@@ -71,7 +72,7 @@ def enqueue(name: str, count: int, batch_count: int, pause_s: float) -> None:
                 if SYSTEM == "celery":
                     transaction.on_commit(partial(task.delay, number=number))
                 else:
-                    (task.enqueue if SYSTEM == "quorate" else task.defer)(number=number)
+                    (task.enqueue if IS_QUORATE else task.defer)(number=number)
         time.sleep(pause_s)
 
 

@@ -20,6 +20,9 @@ from pathlib import Path
 from benchmarks.writers import _Postgres
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
+from quorate.lab.processes.children import _cpu_s
+from quorate.lab.processes.supervisor import descendants
+from quorate.lab.systems.process_system import StartedSystem
 
 _DELAY = "median ms from commit to start"
 # The task, the number of tasks, those in each transaction, and the pause after it.
@@ -51,8 +54,12 @@ class _Project:
 
         self._producer = await run("producer", PIPE)
         await self._ask(b"")
-        await run("worker", DEVNULL)
+        self._worker = await run("worker", DEVNULL)
         await self.measure(("row", 50, 50, 0))
+
+    def cpu_s(self) -> float:
+        """Return the processor time of the producer and the workers so far."""
+        return sum(map(_cpu_s, [self._producer.pid, self._worker.pid, *descendants(self._worker.pid)]))
 
     async def _ask(self, line: bytes) -> None:
         assert self._producer.stdin, "it has pipes"
@@ -79,6 +86,14 @@ class _Project:
         return case[1] / (max(started.values()) - began)
 
 
+async def start_postgres(stack: contextlib.AsyncExitStack, node_count: int) -> tuple[StartedSystem, dict[str, object]]:
+    """Start PostgreSQL. Return it, and its entry for DATABASES."""
+    system = await start_cluster("postgres", stack, _Postgres(), node_count=node_count)
+    host, port = system.door(NodeId(1))
+    login = {"NAME": "postgres", "USER": "postgres", "HOST": host, "PORT": port}
+    return system, {"ENGINE": "django.db.backends.postgresql", **login}
+
+
 async def compare_tasks(peers: Path | None, show: Callable[[str], None], *, node_count: int, round_count: int) -> None:
     """Show the medians of alternating rounds."""
     async with contextlib.AsyncExitStack() as stack:
@@ -88,14 +103,7 @@ async def compare_tasks(peers: Path | None, show: Callable[[str], None], *, node
         await projects["Quorate"].start(sys.executable, "quorate", {"ENGINE": "quorate.django", "NAME": url}, "")
         if peers is not None:
             broker = f"redis://{(await start_cluster('redis', stack, node_count=1)).door(NodeId(1))}"
-            host, port = (await start_cluster("postgres", stack, _Postgres(), node_count=node_count)).door(NodeId(1))
-            database = {
-                "ENGINE": "django.db.backends.postgresql",
-                "NAME": "postgres",
-                "USER": "postgres",
-                "HOST": host,
-                "PORT": port,
-            }
+            _, database = await start_postgres(stack, node_count)
             for name in ("Celery", "Procrastinate"):
                 projects[name] = _Project(stack)
                 await projects[name].start(peers, name.lower(), database, broker)
