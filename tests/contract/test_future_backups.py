@@ -1,10 +1,12 @@
 """A date in the future does not hide that backups or restore tests have stopped."""
 
 import json
+import subprocess
 
 import pytest
 
-from tests.contract.test_monitoring_real import MONITORING, promtool
+from quorate.lab.processes.programs import program
+from tests.contract.test_monitoring_real import MONITORING
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -27,4 +29,5 @@ def test_alerts_do_not_believe_it(tmp_path, alert, metric, values, count):
         "promql_expr_test": [{"expr": query, "eval_time": "20m", "exp_samples": [{"labels": "{}", "value": count}]}],
     }
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": [test]}))
-    promtool("test", "rules", tmp_path / "test.yml")
+    command = [program("promtool", package="prometheus"), "test", "rules", tmp_path / "test.yml"]
+    assert subprocess.run(command, timeout=120, check=False).returncode == 0

@@ -212,7 +212,7 @@ class Drill:
         yield cluster
         cluster.nodes[1].end(signal.SIGKILL)
 
-    def survive(self, accident):
+    def cause_and_check(self, accident):
         """Cause an accident, compare the cluster and a plain restore with what was acknowledged, and return a report."""
         since = time.time()
         accident(self, self.cluster.wait_for_leader())

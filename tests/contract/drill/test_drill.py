@@ -61,7 +61,7 @@ def bucket(mc, tmp_path):  # noqa: F811
 def survive(drill, accidents, capsys):
     drill.start_load()
     for accident in accidents:
-        report = drill.survive(accident)
+        report = drill.cause_and_check(accident)
         with capsys.disabled():
             print(report, end="", flush=True)
     drill.stop_load()
