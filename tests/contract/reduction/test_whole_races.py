@@ -1,6 +1,7 @@
 """`race` finds the same outcomes as it does if all statements conflict, and needs one order for unrelated requests."""
 
 import contextlib
+import zlib
 from functools import partial
 
 import pytest
@@ -17,18 +18,23 @@ def serve(database, request):
         return [answer.seen for answer in perform(connection, request)]
 
 
-def assert_no_outcome_is_lost(database, program, path, monkeypatch):
-    def note(results):
+def assert_no_outcome_is_lost(database, program, monkeypatch):
+    def report(results):
         assert all(isinstance(one, list) for one in results), results
-        with path.open("a") as file:
-            print(results, serve(database, Request([CONTENT.strip()])), file=file)
+        content = serve(database, Request([CONTENT.strip()]))
+        raise LookupError(zlib.crc32(repr((results, content)).encode()))
+
+    def collect(proof, trace, *_):
+        """Only the card leaves the process of a proof."""
+        assert "LookupError" in trace.violation, trace.violation
+        proof._card.unreached.append(trace.violation)
 
     def outcomes():
-        path.write_text("")
-        card = race(*(partial(serve, database, one) for one in program.values()), invariant=note, ignore=["*"])
+        card = race(*(partial(serve, database, one) for one in program.values()), invariant=report, ignore=["*"])
         assert card.verdict == "held" or "no run has written" in card.obstacle, card
-        return set(path.read_text().splitlines())
+        return set(card.unreached)
 
+    monkeypatch.setattr(requests._Proof, "_judge", collect)
     # This invariant compares no ids.
     monkeypatch.setattr(requests._Proof, "_compared_ids", lambda proof, trace: proof._id_flow.compared(trace.events))
     reduced = outcomes()
@@ -38,9 +44,9 @@ def assert_no_outcome_is_lost(database, program, path, monkeypatch):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(1000, 1004))
-def test_generated_requests_lose_no_outcome(database, seed, tmp_path, monkeypatch):
+def test_generated_requests_lose_no_outcome(database, seed, monkeypatch):
     calls = ["SELECT fill({id})"] * 3 if database.name == "postgresql" else []
-    assert_no_outcome_is_lost(database, generate(seed, calls), tmp_path / "outcomes", monkeypatch)
+    assert_no_outcome_is_lost(database, generate(seed, calls), monkeypatch)
 
 
 @pytest.mark.soak
@@ -53,9 +59,9 @@ def test_generated_requests_lose_no_outcome(database, seed, tmp_path, monkeypatc
         Request(["SELECT abs(1)", "SELECT count(*) FROM member"], "repeatable read"),
     ],
 )
-def test_functions_and_early_snapshots_lose_no_outcome(database, request_, tmp_path, monkeypatch):
+def test_functions_and_early_snapshots_lose_no_outcome(database, request_, monkeypatch):
     other = Request(["SELECT code FROM shelf WHERE n = 2 ORDER BY id", "INSERT INTO member VALUES ('a')"])
-    assert_no_outcome_is_lost(database, {"1": request_, "2": other}, tmp_path / "outcomes", monkeypatch)
+    assert_no_outcome_is_lost(database, {"1": request_, "2": other}, monkeypatch)
 
 
 def test_requests_on_their_own_old_and_new_rows_need_one_order(database):
