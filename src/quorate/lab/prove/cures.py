@@ -222,7 +222,7 @@ class _Advice:
             for one in points:
                 if one.verb == "insert" and one.error and one.subjects == self._write.subjects:
                     if points[-1].text.startswith("raises"):
-                        yield f"handle the {one.error} at {one.line}, and then use the row of the other request"
+                        yield f"catch IntegrityError at {one.line}, and then use the row of the other request"
                     return
         if self._own_write is not None and self._own_write.subjects == self._write.subjects:
             wanted = {
