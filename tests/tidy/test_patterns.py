@@ -23,6 +23,7 @@ SOURCE = Path(__file__).parents[2] / "src"
 METHODS = {"match", "fullmatch", "search", "findall", "finditer", "split", "sub", "subn"}
 # Patterns that are built while the program runs, with the reason why they are linear.
 BUILT = {
+    "quorate.lab.prove.templates": "anchored literals around gaps of one word each, or around a single wider gap",
     "quorate.store.glob": "tested below",
     "quorate.doors.resp.parser": "one byte and four digits",
     "quorate.replication.traced_group": "a literal and eight more bytes",

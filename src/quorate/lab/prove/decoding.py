@@ -13,15 +13,13 @@ from typing import Any, Final
 
 # A leading dot marks compressed data.
 _DATA: Final = r"(?P<data>\.?[\w-]++)"
-_SIGNED: Final = [
-    re.compile(rf"(?<![\w-]){form}[\w-]{{27,}}+", re.ASCII)
-    for form in (
-        rf"{_DATA}:[0-9A-Za-z]{{6}}:",  # django.core.signing
-        rf"eyJhbGci[\w-]++\.{_DATA}\.",  # JSON web tokens, whose header begins with "alg" or "typ"
-        rf"eyJ0eXAi[\w-]++\.{_DATA}\.",
-        rf"{_DATA}\.[\w-]{{6}}\.",  # itsdangerous, as in Flask's sessions
-    )
-]
+_SIGNATURE: Final = r"[\w-]{27,}+"
+_SIGNED: Final = (
+    re.compile(rf"(?<![\w-]){_DATA}:[0-9A-Za-z]{{6}}:{_SIGNATURE}", re.ASCII),  # django.core.signing
+    # A JSON web token, whose header begins with "alg" or "typ".
+    re.compile(rf"(?<![\w-])eyJ(?:hbGci|0eXAi)[\w-]++\.{_DATA}\.{_SIGNATURE}", re.ASCII),
+    re.compile(rf"(?<![\w-]){_DATA}\.[\w-]{{6}}\.{_SIGNATURE}", re.ASCII),  # itsdangerous, as in Flask's sessions
+)
 _PICKLE_STARTS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")
 # The same in base64, as Django's database cache writes them.
 _PICKLE_TEXT_STARTS: Final = ("gASV", "gAWV")
