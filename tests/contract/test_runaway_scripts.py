@@ -10,6 +10,7 @@ import pytest
 import redis
 
 import quorate.sql
+import quorate.sync
 from tests.contract.test_own_backups import run
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -20,6 +21,17 @@ def open_stock(cluster):
     sql = quorate.sql.open(url, isolation="read committed", autocommit=True, check_same_thread=False)
     sql.execute("CREATE TABLE stock AS SELECT 0 AS n")
     return closing(sql)
+
+
+def is_reserved(client, key):
+    """A write with a session does not wait for the key."""
+    session = time.monotonic_ns()
+    client.execute_command("QUORATE.ONCE", session, 0, "EXISTS", key)
+    try:
+        client.execute_command("QUORATE.ONCE", session, 1, "INCRBY", key, 0)
+    except redis.ResponseError as error:
+        return str(error).startswith("OVERLOADED")
+    return False
 
 
 def client_of(node):
@@ -54,21 +66,36 @@ def light_sql_client(cluster):
 def test_sql_commits_while_scripts_run_away_and_an_operator_ends_them(make_cluster, run_main):
     cluster = make_cluster(1)
     cluster.start()
-    node = cluster.wait_for_leader()
+    node, has_job_run = cluster.wait_for_leader(), threading.Event()
     loop = "while not redis.call('GET', 'cache:ready') do end"
-    with open_stock(cluster) as sql, client_of(node) as client, ThreadPoolExecutor() as pool:
-        client.set("cache:n", 1)
+    with open_stock(cluster) as sql, client_of(node) as client, quorate.sync.connect(cluster.url, timeout=60) as db:
+
+        @db.queue("counts").worker()
+        def count(job):
+            """Its commit needs a key of the script, and must wait alone."""
+            joined = quorate.sql.open(job.tx, "shop", isolation="read committed")
+            joined.execute("INSERT INTO stock VALUES (-1)")
+            joined.commit()
+            job.tx.execute("INCRBY", "cache:n", 10)
+            has_job_run.set()
+
+        pool = ThreadPoolExecutor()
         scripts = [
             pool.submit(client.eval, f"redis.call('INCR', 'cache:n') {loop}", 0),
             pool.submit(client.eval_ro, loop, 0),
         ]
+        pool.shutdown(wait=False)
         cluster.wait(lambda: len((node.status() or {}).get("long_commands", ())) == 2, "two long commands")
+        cluster.wait(lambda: is_reserved(client, "cache:n"), "the reservation")
+        db.queue("counts").put(1)
+        assert has_job_run.wait(60)
         for _ in range(5):
             assert sql.execute("UPDATE stock SET n = n + 1").rowcount == 1
         assert "EVAL has been running in group 1" in run_main("status", "--at", cluster.at).stdout
         assert "ended and undone" in run(cluster, "cluster kill-command")
         assert ["killed by user" in str(script.exception()) for script in scripts] == [True, True]
-        assert client.incr("cache:n") == 2
+        cluster.wait(lambda: client.get("cache:n") == b"10", "the commit of the job")
+        assert sql.execute("SELECT n FROM stock ORDER BY n").fetchall() == [(-1,), (5,)]
 
 
 @pytest.mark.soak

@@ -5,7 +5,7 @@ from typing import Any
 from quorate.common.reply import plain
 from quorate.server.sql.activity import OpenTransaction
 from quorate.sqlcore import messages
-from quorate.store import Command, Hold, commands, transaction
+from quorate.store import Command, Hold, KeyValueStore, commands, transaction
 
 
 class Attachments:
@@ -48,6 +48,17 @@ class Attachments:
                 one.replies = own if len(messages.encode(own)) <= messages.ROWS_BYTES_MAX else None
             except TypeError:
                 one.replies = None
+
+
+def needs_reserved_key(one: OpenTransaction, state: KeyValueStore) -> bool:
+    """Return whether a command of a transaction names a key that a long command has reserved."""
+    if state.reserved is None or not one.attached:
+        return False
+    body = commands.transaction_body([b"QUORATE.EXEC", one.attached])
+    if body is None:
+        return False
+    parts = [part for part in body.commands if part.args and 0 <= part.db < len(state.spaces)]
+    return any(state.spaces[part.db].is_reserved(key) for part in parts for key in commands.stored_keys(part))
 
 
 def _has_ranges(parts: list[Command]) -> bool:

@@ -9,7 +9,7 @@ from typing import Final
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError, Fenced, QuorateError, StorageError, UsageError
 from quorate.server.sql.activity import OpenTransaction
-from quorate.server.sql.attachments import Attachments
+from quorate.server.sql.attachments import Attachments, needs_reserved_key
 from quorate.server.sql.heads import Heads
 from quorate.server.sql.replayer import Replayer
 from quorate.server.sql.shared_turn import SharedTurn
@@ -18,6 +18,7 @@ from quorate.sqlcore import TAG_BYTES, NewVersion, messages
 from quorate.store import Answer
 
 _BYTES_MAX: Final = 1 << 20
+_RESERVED_POLL_S: Final = 0.05
 
 
 def _users_of(added: dict[OpenTransaction, messages.Written]) -> dict[str, list[str]]:
@@ -52,10 +53,23 @@ class Batches:
         self._on_outcome, self._on_doubt = on_outcome, on_doubt
         self._waiting: deque[OpenTransaction] = deque()
         self._task: asyncio.Task[None] | None = None
+        # Transactions that wait for a long command. In a batch they would hold up all other commits.
+        self._postponed: dict[OpenTransaction, asyncio.Task[None]] = {}
 
     def add(self, one: OpenTransaction) -> None:
         """Commit a transaction that has all of its locks."""
         one.is_committing = True
+        if needs_reserved_key(one, self._site.replica.state):
+            self._postponed[one] = self._site.env.background.spawn(self._add_later(one), "postpone a commit")
+        else:
+            self._enqueue(one)
+
+    async def _add_later(self, one: OpenTransaction) -> None:
+        await asyncio.sleep(_RESERVED_POLL_S)
+        del self._postponed[one]
+        self.add(one)
+
+    def _enqueue(self, one: OpenTransaction) -> None:
         self._waiting.append(one)
         if self._task is None:
             self._task = self._site.env.background.spawn(self._commit_all(), "commit rows")
@@ -64,6 +78,8 @@ class Batches:
         """Stop. A write in progress may still happen."""
         if self._task is not None:
             self._task.cancel()
+        for task in self._postponed.values():
+            task.cancel()
         self.replayer.close()
 
     async def _commit_all(self) -> None:
