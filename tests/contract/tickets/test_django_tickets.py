@@ -51,6 +51,7 @@ def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
         )
 
 
+@pytest.mark.soak
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
     site.environment["LEASE"] = "3"
     output = site.shell(
@@ -69,6 +70,7 @@ def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site
     )
 
 
+@pytest.mark.soak
 def test_a_project_that_has_not_migrated_is_warned_and_a_copy_is_refused_until_it_is_adopted(site):
     site.cluster.start()
     dump = "from django.core.management import call_command\ncall_command('dumpdata')"
@@ -128,3 +130,21 @@ def test_tables_move_into_the_cluster_with_open_tickets(site):
         assert site.notes() == ["new", "offered", "plain"]
         assert len(list(db.stream("events").read())) == 1
         site.sql.close()
+
+
+@pytest.mark.soak
+def test_a_project_on_our_tables_works_without_the_migration(site):
+    site.cluster.start()
+    site.environment["ROWS"] = site.environment["SHOP_DATABASE"]
+    with site.start("django", "quorate_worker") as worker:
+        site.shell(f"""if True:
+            import time
+            from django.core.management import call_command
+            from shop import *
+            sql({NOTES!r})
+            for command in ("check", "dumpdata", "dumpdata --all", "flush --noinput", "inspectdb"):
+                call_command(*command.split())
+            write.enqueue("a")
+            while not sql("SELECT text FROM notes"):
+                time.sleep(0.1)""")
+        assert "quorate.tickets" not in worker.text()

@@ -46,8 +46,7 @@ class DjangoOutbox(tickets.Outbox):
 
     def flush(self) -> None:
         """Insert the tickets that wait."""
-        if self.waiting:
-            self.insert(lambda *args: run_on(self._wrapper, *args))
+        self.insert(lambda *args: run_on(self._wrapper, *args))
 
     def _execute(self, execute: Callable[..., Any], *args: object) -> Any:
         self.flush()

@@ -52,9 +52,9 @@ class DjangoSource(tickets.TicketSource):
         own = _OwnConnection(self)
         return tickets.ThreadLink(own.run, own.close)
 
-    def wake(self, ticket_ids: Sequence[str]) -> None:
+    def wake(self, ticket_ids: Sequence[str], committed: Sequence[tickets.NewTicket] = ()) -> None:
         """See `TicketSource`. A test expects its jobs right after the commit, and may then empty the tables."""
-        super().wake(ticket_ids)
+        super().wake(ticket_ids, committed)
         if ticket_ids and self._relay is not None and _is_testing() and running_loop() is None:
             self._relay.finish(_TEST_WAIT_S)
 

@@ -45,6 +45,8 @@ class OpenTicket:
     # None if it has not been read.
     payload: bytes | None
     has_receipt: bool
+    # Whether this process has just committed it, and has not read it. Then its number is only its place in the batch.
+    is_own: bool = False
 
 
 class TicketFate(NamedTuple):
@@ -82,6 +84,7 @@ class Offer:
         self._link = link
         self._source_id = source_id
         self._tickets = tickets
+        self._expects_no_marks = all(one.is_own for one in tickets)
 
     async def make(self) -> dict[str, TicketFate]:
         """Return the fates of the tickets by their ids. Raise the error with which the cluster refuses any of them."""
@@ -157,9 +160,17 @@ class Offer:
 
     async def _fill_with_jobs(self, tx: Transaction, queue: Queue) -> dict[str, TicketFate]:
         prefix = messages.parts_prefix(queue.key)
-        found = await tx.get_many([marks.mark_key(prefix, one.id) for one in self._tickets])
+        keys = [marks.mark_key(prefix, one.id) for one in self._tickets]
+        if self._expects_no_marks:
+            self._expects_no_marks = False  # after a conflict
+            for key in keys:
+                tx.expect(key, 0)
+            return await self._put_jobs(tx, queue, list(self._tickets))
+        found = await tx.get_many(keys)
         fates: dict[str, TicketFate] = {}
-        offered, committed, missing = [], [], []
+        offered: list[OpenTicket] = []
+        committed: list[OpenTicket] = []
+        missing: list[OpenTicket] = []
         for ticket, mark in zip(self._tickets, found, strict=True):
             if mark == marks.OFFERED:
                 offered.append(ticket)

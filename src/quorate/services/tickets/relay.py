@@ -17,6 +17,7 @@ from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
 from quorate.services.tickets import statements
 from quorate.services.tickets.binding import SourceBinding, bind
+from quorate.services.tickets.calls import NewTicket
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks
 from quorate.services.tickets.sources import TicketSource, log
@@ -46,6 +47,8 @@ class TicketRelay:
         self._link = LimitedLink(source)
         self._lock = threading.Lock()
         self._waiting_ids: list[str] = []
+        # Those that can be offered without reading them, and when they have committed.
+        self._own: dict[str, tuple[NewTicket, float]] = {}
         self._offered_count = 0
         # Set while there is no reason to delay the end of the process.
         self._settled = threading.Event()
@@ -57,11 +60,14 @@ class TicketRelay:
         self._problem = ""
         _relays.add(self)
 
-    def wake(self, ticket_ids: Sequence[str]) -> None:
+    def wake(self, ticket_ids: Sequence[str], committed: Sequence[NewTicket]) -> None:
         """See `TicketSource.wake`."""
         with self._lock:
             is_busy = bool(self._waiting_ids) and self._task is not None
             self._waiting_ids += ticket_ids[: _WAITING_COUNT_MAX - len(self._waiting_ids)]
+            for ticket in committed[: PAGE_COUNT - len(self._own)]:
+                if not ticket.line and len(ticket.payload) <= statements.INLINE_BYTES_MAX:
+                    self._own[ticket.id] = (ticket, self._loop.time())
             if ticket_ids:
                 self._settled.clear()
         if not is_busy:
@@ -135,16 +141,24 @@ class TicketRelay:
     def _is_bound(self) -> bool:
         return self._binding is not None and self._binding.stored == self._binding.actual
 
-    async def _visit(self, statement: str, parameter: object) -> int:
+    def _visit(self) -> TicketVisit:
         assert self._binding is not None, "it is bound"
-        return await TicketVisit(self._source, self._link, self.db, self._binding.source_id).run(statement, parameter)
+        return TicketVisit(self._source, self._link, self.db, self._binding.source_id)
 
     async def _offer_waiting(self) -> None:
-        ticket_ids = self._waiting_ids[:PAGE_COUNT]
+        with self._lock:
+            ticket_ids = self._waiting_ids[:PAGE_COUNT]
+            own = self._own
+            self._own = {}
         if not ticket_ids:
             return
         if self._is_bound:
-            await self._visit(statements.READ, ticket_ids)
+            visit = self._visit()
+            recent = [ticket for ticket, at in own.values() if self._loop.time() - at < _SWEEP_S]
+            if [ticket.id for ticket in recent] == ticket_ids:
+                await visit.offer_own(recent)
+            else:
+                await visit.run(statements.READ, ticket_ids)
         with self._lock:
             del self._waiting_ids[: len(ticket_ids)]
             self._offered_count += len(ticket_ids)
@@ -157,8 +171,8 @@ class TicketRelay:
         """Work on one page of each kind, so that new tickets never wait for old ones. Return whether more are due."""
         counts = [0]
         if self._is_bound:
-            counts.append(await self._visit(statements.TAKE_DUE, TicketState.NEW.value))
-            counts.append(await self._visit(statements.TAKE_DUE, TicketState.OFFERED.value))
+            counts.append(await self._visit().run(statements.TAKE_DUE, TicketState.NEW.value))
+            counts.append(await self._visit().run(statements.TAKE_DUE, TicketState.OFFERED.value))
         if self._binding is not None and self._loop.time() >= self._prune_at:
             await self._report(self._binding)
             if self._is_bound and await self._prune():

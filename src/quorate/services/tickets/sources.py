@@ -92,8 +92,11 @@ class TicketSource(abc.ABC):
         """Return the full name of a queue of Django's tasks."""
         raise UsageError(f"only Django can offer a task of the queue {name!r} of TASKS[{backend!r}]")
 
-    def wake(self, ticket_ids: Sequence[str]) -> None:
-        """Offer or check some tickets in the background, and sweep for a while. Any thread may call this."""
+    def wake(self, ticket_ids: Sequence[str], committed: Sequence[NewTicket] = ()) -> None:
+        """Offer or check some tickets in the background, and sweep for a while. Any thread may call this.
+
+        `committed` are those among them that need not be read, because no savepoint can have undone them.
+        """
         from quorate.services.tickets.relay import TicketRelay  # it imports all services
 
         try:
@@ -105,7 +108,7 @@ class TicketSource(abc.ABC):
                     relay = None
                 if relay is None or relay.db is not db:
                     relay = self._relay = TicketRelay(self, db, loop)
-            relay.wake(ticket_ids)
+            relay.wake(ticket_ids, committed)
         except Exception as error:  # noqa: BLE001  (the caller has committed, and must not think otherwise)
             log.warning("the tickets of %s are left to the sweep of a worker: %s", self.title, error)
 
@@ -114,12 +117,14 @@ class Outbox:
     """The tickets of the open transaction of one connection.
 
     The adapter calls `insert` before any other statement and before the commit. So tickets in a row need one statement,
-    and PostgreSQL decides which of them a savepoint undoes. The relay offers only those that it finds in the table.
+    and PostgreSQL decides which of them a savepoint undoes.
     """
 
     def __init__(self, source: TicketSource) -> None:
         self.source = source
         self.waiting: list[NewTicket] = []
+        # The tickets of the last statement. Another one could be a rollback to a savepoint.
+        self._latest: list[NewTicket] = []
         self._ids: dict[str, None] = {}
 
     def add(self, ticket: NewTicket) -> None:
@@ -151,16 +156,18 @@ class Outbox:
                 run(statements.INSERT + values, *(value for row in rows for value in row))
                 rows = []
                 size_bytes = 0
+        self._latest = tickets
 
     def on_commit(self) -> None:
         """Offer the tickets in the background."""
         if self._ids:
-            self.source.wake(list(self._ids))
+            self.source.wake(list(self._ids), self._latest)
         self.forget()
 
     def forget(self) -> None:
         """Handle the end of the transaction."""
         self.waiting = []
+        self._latest = []
         self._ids = {}
 
 

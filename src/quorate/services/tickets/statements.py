@@ -23,7 +23,7 @@ class TicketState(enum.StrEnum):
 GRACE_S: Final = 3
 """For this time a ticket is left to its producer, or to the sweep that has taken it."""
 PAGE_COUNT: Final = 200
-_INLINE_BYTES_MAX: Final = 16_384
+INLINE_BYTES_MAX: Final = 16_384
 
 _NOW: Final = "statement_timestamp()"
 _LATER: Final = f"{_NOW} + CAST(%s AS float8) * interval '1 second'"
@@ -31,7 +31,7 @@ _SOON: Final = f"{_NOW} + interval '{GRACE_S} seconds'"
 _ANY: Final = "ANY (CAST(%s AS text[]))"
 _AGE: Final = f"CAST(extract(epoch FROM {_NOW} - made_at) AS float8)"
 _COLUMNS: Final = f"""number, id, state, line, call, {_AGE},
-    CASE WHEN state = 'new' AND length(payload) <= {_INLINE_BYTES_MAX} THEN payload END,
+    CASE WHEN state = 'new' AND length(payload) <= {INLINE_BYTES_MAX} THEN payload END,
     (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
 
 # For producers.

@@ -11,7 +11,7 @@ from quorate.common import queue_messages as messages
 from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import statements
-from quorate.services.tickets.calls import CommandCall, PutCall, decode_call
+from quorate.services.tickets.calls import CommandCall, NewTicket, PutCall, decode_call, encode_call
 from quorate.services.tickets.offers import ALONE, DONE, OFFERED, Offer, OpenTicket, TicketFate
 from quorate.services.tickets.sources import Rows, SourceLink, TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, TicketState
@@ -83,9 +83,18 @@ class TicketVisit:
                 break
         return len(rows)
 
-    async def _visit(self, rows: Rows) -> None:
+    async def offer_own(self, tickets: list[NewTicket]) -> None:
+        """Offer small jobs without a line that this process has just committed. That saves two round trips."""
+        rows = [
+            (number, one.id, TicketState.NEW.value, "", encode_call(one.call), 0.0, one.payload, False)
+            for number, one in enumerate(tickets)
+        ]
+        await self._visit(rows, are_own=True)
+
+    async def _visit(self, rows: Rows, *, are_own: bool = False) -> None:
         by_target = defaultdict(list)
         for ticket in await self._decode(rows):
+            ticket.is_own = are_own
             by_target[_target_of(ticket)].append(ticket)
         errors = await asyncio.gather(*map(self._offer_all, by_target.values()), return_exceptions=True)
         if self._done_ids:

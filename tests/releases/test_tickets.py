@@ -1,0 +1,31 @@
+"""Format 1 of tickets, receipts and labels stays readable."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from quorate.kernel.errors import BadPayload
+from quorate.services.tickets import calls, marks
+
+CALLS = [
+    calls.PutCall("mail", 10, 5, b"key", b"turn", -1, b"trace", b"group", True, "default", b"django:1"),
+    calls.CommandCall(b"prefix", [b"QUORATE.QCANCEL", b"queue", b"ID"]),
+    calls.RunCall("order", "7", is_start=True),
+]
+OWNERS = [calls.JobOwner("mail", 1), calls.EventOwner("group", 2, 3), calls.RunOwner("order", "7", "token", 1)]
+LABEL = marks.TicketLabel("abcdef", "x" * 22, "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+
+
+def test_format_1_is_read():
+    *stored, owners, label = msgspec.msgpack.decode(Path(__file__).with_name("tickets-1.bin").read_bytes())
+
+    assert list(map(calls.decode_call, stored)) == CALLS
+    assert msgspec.json.decode(owners, type=list[calls.ReceiptOwner]) == OWNERS
+    assert marks.read_label(label) == LABEL
+    assert len(LABEL.encode()) <= 64
+
+
+def test_a_later_format_is_refused():
+    with pytest.raises(BadPayload, match="format 1, got 2"):
+        calls.decode_call(b"\x02")
