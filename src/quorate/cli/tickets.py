@@ -19,14 +19,14 @@ def tickets(
     import sys
 
     from quorate.kernel.errors import UsageError
-    from quorate.services.tickets import registry, summarize
+    from quorate.services import tickets as core
 
     sys.path.insert(0, os.getcwd())
     try:
         importlib.import_module(target.partition(":")[0])
     except (ImportError, ValueError, TypeError) as cause:
         raise UsageError(f"{target!r} cannot be imported: {cause}") from cause
-    if not registry.sources:
+    if not core.registry.sources:
         raise UsageError(f"{target!r} does not call use_tickets() when it is imported")
-    for source in registry.sources:
-        summarize(source, echo, adopts=adopt)
+    for source in core.registry.sources:
+        core.summarize(source, echo, adopts=adopt)

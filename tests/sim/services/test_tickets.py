@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.doors.http import render_metrics
 from quorate.lab.campaigns import Fleet
-from quorate.services import Paused, step, workflow, workflows
+from quorate.services import Paused, step, tickets, workflow, workflows
 from quorate.services.tickets import duties, jobs, offers, relay
 from quorate.sim import World
 from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
@@ -44,6 +44,7 @@ class Shop:
     def connect(self, db):
         engine = create_async_engine(self.postgres.url.replace("postgresql:", "postgresql+asyncpg:"))
         use_tickets(engine, db)
+        assert len(tickets.registry.sources) == 1, "each process has its own"
 
         @exactly_once(engine)
         async def note(kind, number):
@@ -105,9 +106,9 @@ def run(story, seed=1):
         await shop.postgres.ready()
         await story(shop, db)
 
-    with World(seed) as world:
+    with World(seed, patch=True) as world:
         shop = Shop(world)
-        shop.fleet.run(main)
+        shop.fleet.run(main, timeout_s=300)
 
 
 @pytest.mark.parametrize("seed", search(range(12), quick_count=1))

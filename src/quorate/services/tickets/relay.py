@@ -31,6 +31,8 @@ _LINGER_S: Final = 0.02
 # It ends, and disconnects, this long after the last call of `wake`.
 _IDLE_S: Final = 30.0
 _EXIT_S: Final = 1.0
+_POLL_S: Final = 0.005
+_POLL_COUNT_MAX: Final = 2_000
 _REPORT_KEEP_S: Final = 86_400
 # More are left to the sweep.
 _WAITING_COUNT_MAX: Final = 20_000
@@ -82,8 +84,10 @@ class TicketRelay:
         """Like `finish`, on any loop, and only for the tickets that have committed so far."""
         with self._lock:
             count = self._offered_count + len(self._waiting_ids)
-        while self._offered_count < count and not (self._problem or self.db.is_closed):  # noqa: ASYNC110
-            await asyncio.sleep(_LINGER_S / 4)
+        for _ in range(_POLL_COUNT_MAX):
+            if self._offered_count >= count or self._problem or self.db.is_closed:
+                return
+            await asyncio.sleep(_POLL_S)
 
     def forget_binding(self) -> None:
         """Read the binding again before the next offer."""

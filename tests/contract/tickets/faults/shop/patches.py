@@ -44,10 +44,10 @@ def add_places():
     wake = TicketSource.wake
     make = Offer.make
 
-    def held_wake(source, ticket_ids):
+    def held_wake(source, ticket_ids, *more):
         if ticket_ids:
             reach("before offer")
-        wake(source, ticket_ids)
+        wake(source, ticket_ids, *more)
 
     async def held_make(offer):
         fates = await make(offer)
