@@ -60,4 +60,4 @@ def separate(state: Callable[[], State | None]) -> None:
     """Keep the declared attributes in the state of the running simulated process."""
     hooks.state = state
     while _declared:
-        setattr(*_declared.pop())
+        setattr(*_declared.pop(0))  # a later declaration replaces an earlier one

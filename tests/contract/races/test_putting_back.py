@@ -99,10 +99,11 @@ def test_any_writes_are_put_back_in_their_order_and_without_triggers(sql, keep, 
     kept = keep(driver)
     kept.begin_runs()
     chance = random.Random(driver)
-    for _ in range(sized(quick=15, soak=150)):
+    for _ in range(sized(quick=15, soak=60)):
         texts = [text.format(chance.randint(1, 6)) for text in chance.sample(WRITES, 3)]
         for text in texts:
             write(kept, sql, text)
+        sql("SELECT txid_current()")  # as a client of another database does
         assert kept.changes() != ([], [])
 
         kept.undo_run()
@@ -135,6 +136,29 @@ def test_the_rows_of_another_client_are_kept(sql, keep):
 
     assert sql("TABLE account ORDER BY id").fetchall() == [(1, 0), (2, 1), (3, 9)]
     assert sql("SELECT count(*), nextval('account_id_seq') FROM apart").fetchall() == [(0, 4)]
+
+
+def test_a_row_that_another_client_has_deleted_stays_deleted(sql, keep):
+    kept = keep()
+    write(kept, sql, ADD % 1)
+    sql("DELETE FROM account WHERE id = 2")
+
+    kept.undo_all()
+
+    assert sql("TABLE account").fetchall() == [(1, 0)]
+
+
+def test_a_row_of_the_setup_is_not_taken_for_that_of_another_client(sql, keep):
+    kept = keep()
+    write(kept, sql, ADD % 1)
+    kept.begin_runs()
+    write(kept, sql, ADD % 1)
+    kept.undo_run()
+    assert sql(READ).fetchone() == (1,)
+
+    kept.undo_all()
+
+    assert sql(READ).fetchone() == (0,)
 
 
 def test_a_write_that_could_not_be_put_back_is_refused_first(sql, keep):

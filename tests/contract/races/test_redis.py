@@ -10,6 +10,8 @@ import redis.asyncio
 import valkey
 
 from quorate.lab.prove import crash, race
+from quorate.lab.prove.forks import NoVerdict
+from quorate.lab.prove.real.kept_keys import KeptKeys
 from tests.contract.races.test_drivers import expect, twice
 from tests.searches import search
 
@@ -84,6 +86,21 @@ def test_a_counter_holds_only_if_it_is_atomic(keys, redis_url, case):
     assert sorted(keys.keys()) == [b"n", b"token"]
     assert keys.get("n") == b"0"
     assert 0 < keys.pttl("n") < 600_000
+
+
+def test_the_keys_of_another_client_are_kept(keys, redis_url):
+    kept = KeptKeys(redis_url, ())
+    kept.begin_runs()
+    kept.begin_command(set(), {b"own", b"shared"}, is_wide=False)
+    keys.mset({"own": 1, "shared": 1})
+    kept.end_command(set())
+    keys.mset({"shared": 2, "apart": 2})
+
+    with pytest.raises(NoVerdict, match="another client writes b'shared'"):
+        kept.changes()
+    kept.undo_all()
+
+    assert keys.mget("own", "shared", "apart") == [None, b"2", b"2"]
 
 
 @soak

@@ -39,8 +39,8 @@ class _Results:
     def delete(self, key: object) -> None:
         self._change(key, lambda _: None)
 
-    def incr(self, key: object) -> Any:
-        return self._change(key, lambda count: int(count) + 1)
+    def incr(self, key: object, step: int = 1) -> Any:
+        return self._change(key, lambda count: int(count) + step)
 
     def touch(self, *_: object) -> None:
         """Results do not expire within a run."""

@@ -37,7 +37,8 @@ def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
 
     other = "uses a database that is not in Quorate"
     if drivers:
-        other += f", nor in PostgreSQL through {' or '.join(drivers)}"
+        other += f", nor in PostgreSQL through {' or '.join(drivers)}; "
+        other += "run this test on one of those (in Django, set ENGINE)"
     if has_django():
         from django.db.backends.base.base import BaseDatabaseWrapper
 

@@ -150,6 +150,7 @@ def prove_requests(
     make_proof = make_proof or _Proof
     with RealAccess(redis=scenario.redis, allow_database=scenario.allow_database) as access:
         access.open_redis()
+        access.open_default()
         try:
             while True:
                 try:
@@ -384,10 +385,11 @@ class _Proof:
         run.trace.outcome.update(stage.servers.outcome())
 
         def judge() -> None:
-            run.trace.outcome.update([*stage.stored.records(db := shared_client(URL)), *self._stand_ins.records()])
-            known = {"db": db, "results": run.results, **self._stand_ins.systems}
+            run.trace.outcome.update([*stage.records(), *self._stand_ins.records()])
+            known = {"results": run.results, **self._stand_ins.systems}
             try:
                 if invariant := self._scenario.invariant:
+                    known.setdefault("db", shared_client(URL))
                     answer = invariant(**{name: known[name] for name in inspect.signature(invariant).parameters})
                     if answer is not None and not answer:
                         run.trace.violation = f"the invariant returned {answer!r}"

@@ -21,6 +21,7 @@ from typing import Any, Final, TypeVar
 import apsw
 
 from quorate.api import SyncDatabase, shared_client
+from quorate.client import RemoteExecutor
 from quorate.kernel import MICROSECOND, SECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
@@ -31,7 +32,7 @@ from quorate.lab.prove.django_tasks import DjangoTasks
 from quorate.lab.prove.escapes import refuse_escapes, refuse_files, refuse_shared_objects
 from quorate.lab.prove.fixtures import Fixtures, instances
 from quorate.lab.prove.forks import Missing, NoVerdict
-from quorate.lab.prove.outcomes import Stored, shift_sequences
+from quorate.lab.prove.outcomes import Record, Stored, shift_sequences
 from quorate.lab.prove.patching import when_imported
 from quorate.lab.prove.points import Points, has_django
 from quorate.lab.prove.real.access import RealAccess
@@ -60,6 +61,7 @@ class Stage:
 
     def __init__(self, fixtures: Fixtures, access: RealAccess) -> None:
         self._fixtures = fixtures
+        self._is_node_used = False
         self._missing = self.shift_ns = 0
         # The connections of the apps that the code has used, and the aliases of Django's TASKS.
         self.workloads: dict[Connection | str, None] = {}
@@ -146,7 +148,8 @@ class Stage:
             self._fixtures.write_keys(db := shared_client(URL))
             run_setup(scenario, db)
             self.stored = Stored(db)
-            self.before = Counter(self.stored.records(db))
+            self._first_records = list(self.stored.records(db))
+            self.before = Counter(self._first_records)
             time.sleep(0.2)  # it releases the database lock
 
         self.world.run_for(seconds(_REST_S))
@@ -166,7 +169,18 @@ class Stage:
         opened = {id(one): one for one in instances(SyncDatabase) if id(one) not in self._fixtures.clients}
         self._fixtures.clients |= opened
         self._fixtures.copied |= opened.keys()
+        self.points.wrap(RemoteExecutor, "__init__", self._connect)
         self.warm_up(())
+
+    def _connect(self, call: Callable[[], None], *_: object) -> None:
+        self._is_node_used = True
+        call()
+
+    def records(self) -> Iterable[Record]:
+        """Return the content of the node after a run. A project on its own servers never connects to it."""
+        if self._is_node_used:
+            return self.stored.records(shared_client(URL))
+        return self._first_records
 
     def warm_up(self, modules: Iterable[str]) -> None:
         """Import what a run has imported, so that the others need not."""

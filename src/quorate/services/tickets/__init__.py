@@ -14,6 +14,7 @@ from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets import statements
+    from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall
     from quorate.services.tickets.duties import Duty, current_duty, sqlstate_of, warn_once
     from quorate.services.tickets.gate import needs_sweeps
@@ -30,6 +31,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         source_named,
     )
     from quorate.services.tickets.summary import summarize
+    from quorate.services.tickets.visits import TicketVisit
 
 __all__ = [
     "Duty",
@@ -42,6 +44,8 @@ __all__ = [
     "SourceLink",
     "ThreadLink",
     "TicketSource",
+    "TicketVisit",
+    "bind",
     "current_duty",
     "in_read_committed",
     "needs_sweeps",

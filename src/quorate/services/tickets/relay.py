@@ -6,7 +6,7 @@ import contextlib
 import math
 import threading
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -56,6 +56,7 @@ class TicketRelay:
         self._settled = threading.Event()
         self._settled.set()
         self._woken = asyncio.Event()
+        self._turn = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._binding: SourceBinding | None = None
         self._bind_at = self._prune_at = self._idle_at = -math.inf
@@ -93,6 +94,19 @@ class TicketRelay:
         """Read the binding again before the next offer."""
         self._bind_at = -math.inf
 
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Leave the database alone during a block, as while a proof has its own tickets there."""
+        with contextlib.ExitStack() as stack:
+            if (
+                self.fork_count == fork_count()
+                and self._loop.is_running()
+                and self._loop is not asyncio._get_running_loop()
+            ):
+                asyncio.run_coroutine_threadsafe(self._turn.acquire(), self._loop).result()
+                stack.callback(self._loop.call_soon_threadsafe, self._turn.release)
+            yield
+
     def _start(self) -> None:
         self._idle_at = self._loop.time() + _IDLE_S
         self._woken.set()
@@ -105,10 +119,11 @@ class TicketRelay:
             while self._waiting_ids or self._loop.time() < self._idle_at:
                 self._woken.clear()
                 try:
-                    await self._check_binding()
-                    await self._offer_waiting()
-                    if self._loop.time() >= sweep_at and not await self._sweep():
-                        sweep_at = self._loop.time() + _SWEEP_S
+                    async with self._turn:
+                        await self._check_binding()
+                        await self._offer_waiting()
+                        if self._loop.time() >= sweep_at and not await self._sweep():
+                            sweep_at = self._loop.time() + _SWEEP_S
                     self._problem = ""
                 except Exception as error:  # noqa: BLE001  (also of the settings; the tickets are safe)
                     if not self._problem:

@@ -18,5 +18,6 @@ In the stage and its runs:
 
 servers      installs the hooks, and reads the outcome
 links        makes points of statements, and follows their waits; psycopg_2 and psycopg_3 adapt the drivers
+ticket_offers  gives the simulated node the tickets of each commit
 commands     makes points of the commands of redis-py
 """

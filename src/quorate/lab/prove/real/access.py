@@ -4,14 +4,18 @@ import contextlib
 import functools
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
+from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.points import has_django
 from quorate.lab.prove.real.keeper import Keeper
 from quorate.lab.prove.real.kept_keys import KeptKeys, redis_driver
 from quorate.lab.prove.real.kept_rows import Control, KeptRows
 from quorate.lab.prove.real.uncommitted import refuse_uncommitted
+from quorate.services import tickets
+
+_DRIVER_OPTIONS: Final = ("autocommit", "context", "prepare_threshold", "cursor_factory", "row_factory")
 
 
 class Login(NamedTuple):
@@ -25,8 +29,16 @@ class Login(NamedTuple):
     name: str
 
     @classmethod
-    def of(cls, driver: str, dsn: str, parameters: Mapping[str, Any]) -> "Login":
-        """Return the login for a connection string and its parts."""
+    def of(cls, driver: str, dsn: str, options: Mapping[str, Any]) -> "Login":
+        """Return the login for the arguments of `connect`."""
+        module = sys.modules[driver]
+        options = {name: value for name, value in options.items() if name not in _DRIVER_OPTIONS}
+        if driver == "psycopg":
+            dsn = module.conninfo.make_conninfo(dsn, **options)
+            parameters = module.conninfo.conninfo_to_dict(dsn)
+        else:
+            dsn = module.extensions.make_dsn(dsn, **options)
+            parameters = module.extensions.parse_dsn(dsn)
         place = tuple(str(parameters.get(one, "")) for one in ("service", "host", "hostaddr", "port", "user", "dbname"))
         return cls(driver, dsn, place, place[-1])
 
@@ -71,6 +83,13 @@ class RealAccess(contextlib.ExitStack):
                     contextlib.closing(Keeper(functools.partial(KeptKeys, url, _cache_prefixes())))
                 )
 
+    def open_default(self) -> None:
+        """Open the database of Django ahead of its use, which saves a stage. Its errors can wait for that use."""
+        wrapper: Any = sys.modules["django.db"].connection if has_django() and "django.db" in sys.modules else None
+        if wrapper and wrapper.connection and wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join"):
+            with contextlib.suppress(NoVerdict, UsageError, wrapper.Database.Error):
+                self.open_database(Login.of(wrapper.Database.__name__, "", wrapper.get_connection_params()))
+
     def open_database(self, login: Login) -> None:
         """Open a PostgreSQL database. Raise UsageError unless it is one for tests, and its fixtures are committed."""
         if login.name:
@@ -83,6 +102,9 @@ class RealAccess(contextlib.ExitStack):
                 "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND backend_xid IS NOT NULL"
             )
         refuse_uncommitted({pid for (pid,) in writers})
+        if not self._by_identity:
+            for relay in [source._relay for source in tickets.registry.sources if source._relay]:
+                self.enter_context(relay.paused())
         if identity not in self._by_identity:
             keeper = Keeper(lambda: KeptRows(connect(), connect()))
             self._by_identity[identity] = self.enter_context(contextlib.closing(keeper))

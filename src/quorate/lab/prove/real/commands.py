@@ -36,6 +36,8 @@ _BLOCKING: Final = {
     b"BLPOP": -1, b"BRPOP": -1, b"BRPOPLPUSH": -1, b"BLMOVE": -1, b"BZPOPMIN": -1, b"BZPOPMAX": -1, b"BLMPOP": 1,
     b"BZMPOP": 1,
 }  # fmt: skip
+_OTHER_QUEUES: Final = (b"rq:queue:", b"huey.redis.", b"dramatiq")
+_TURN_BYTES: Final = 4_096
 _POLL_S: Final = 0.1
 _ROUND_TRIP_COUNT_MAX: Final = 100
 
@@ -114,11 +116,15 @@ class RedisCommands:
             """Return when the server has begun to answer. Earlier replies of a pipeline are still unread."""
             with _outside():
                 unread_bytes = _unread_bytes(connection._sock)
-                real(connection, connection.pack_commands(commands), check_health=False)
+                pieces = connection.pack_commands(commands)
+                real(connection, pieces, check_health=False)
                 is_ready(connection._sock.fileno(), select.POLLIN, PATIENCE_S * 1000)
                 for _ in range(_ROUND_TRIP_COUNT_MAX):  # the buffer of the socket may be full
                     if _unread_bytes(connection._sock) > unread_bytes:
                         break
+                    keeper.ask("PING")
+                # A long transaction takes the server several turns, and it answers each client once in a turn.
+                for _ in range(sum(map(len, pieces)) // _TURN_BYTES):
                     keeper.ask("PING")
 
         session = self._sessions[connection]
@@ -188,6 +194,8 @@ class RedisCommands:
         waits = verb.startswith(b"XREAD") and b"BLOCK" in words
         if leaves_database or waits or not (usage.keys or verb.startswith(_WIDE)):
             raise self._links.refuse(f"sends {verb.decode()} to Redis, which a proof cannot follow or undo")
+        if usage.is_write and any(key.startswith(_OTHER_QUEUES) for key in usage.keys):
+            raise self._links.refuse("enqueues a job of a library whose workers a proof cannot run; mock that call")
         return usage
 
     def _poll(self, keeper: Keeper, effective: list[tuple[_Command, Usage]], run: Callable[[], None]) -> None:
@@ -211,7 +219,7 @@ class RedisCommands:
     # -- expiry --------
 
     def age(self, span_s: float) -> None:
-        """Let time pass for the keys. Spare those that another running process has set, which may be its locks."""
+        """Make the keys older. Spare those that another running process has set, which may be its locks."""
         spared = {key for key, owner in self._owners.items() if owner is not _running_incarnation()}
         for keeper in self._keepers.values() if span_s else ():
             if ended := keeper.age(math.ceil(span_s * 1000), spared):
@@ -219,7 +227,7 @@ class RedisCommands:
                 self._links.points.visit(point, functools.partial(keeper.expire, ended))
 
     def on_end(self, process: object) -> None:
-        """Let the keys of a process expire from now on."""
+        """Stop sparing the keys of a process."""
         self._owners = {key: owner for key, owner in self._owners.items() if owner is not process}
 
 

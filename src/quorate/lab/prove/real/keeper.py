@@ -38,6 +38,7 @@ class Keeper:
             try:
                 os.setsid()
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
+                self._calls.close()
                 gc.freeze()  # the test's garbage may have connections, which must stay open
                 _serve(make, calls, ending, parent)
             finally:
@@ -61,7 +62,8 @@ class Keeper:
             self._ending.send(None)
             # A killed run may have left an answer that is too long for the channel.
             while self._ending not in wait([self._ending, self._calls]):
-                os.read(self._calls.fileno(), 1 << 16)
+                with contextlib.suppress(ConnectionError):
+                    os.read(self._calls.fileno(), 1 << 16)
             os.waitpid(self._pid, 0)
             _answer(self._ending)
 
@@ -85,12 +87,13 @@ def _attempt(function: Callable[..., object], *args: object) -> Any:
 def _serve(make: Callable[[], Any], calls: Connection, ending: Connection, parent: int) -> None:
     kept = _attempt(make)
     has_failed = isinstance(kept, Exception)
-    while os.getppid() == parent and ending not in (ready := wait([calls, ending], _WATCH_S)):
-        if ready:
-            method = calls.recv()
-            calls.send(kept if has_failed else _attempt(method, kept))
+    with contextlib.suppress(EOFError, OSError):  # the test was killed
+        while os.getppid() == parent and ending not in (ready := wait([calls, ending], _WATCH_S)):
+            if ready:
+                method = calls.recv()
+                calls.send(kept if has_failed else _attempt(method, kept))
     failure = None if has_failed else _attempt(kept.undo_all)
-    if os.getppid() == parent:
+    if ending.poll():
         ending.recv()
         ending.send(failure)
     elif failure:

@@ -14,10 +14,13 @@ from typing import Any, Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.lab.prove.fixtures import KEY_COUNT_MAX
+from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.outcomes import Record, stored_key_record
 from quorate.lab.prove.real.kept_rows import PATIENCE_S
 
 _PARKED_MS: Final = 3_600_000
+_DUMPED_STRING: Final = 0
+_CHECKSUM_BYTES: Final = 8
 _SCRIPT_VERBS: Final = (b"EVAL", b"FCALL")
 _SCRIPT_CALL: Final = re.compile(rb"""\.p?call\b(?:\(\s*+["'](\w++)["']\s*+,\s*+KEYS\[\w++\]\s*+([,)]))?""")
 
@@ -65,6 +68,9 @@ class KeptKeys:
         # The keys that have their true time to live → since when.
         self._in_use: dict[bytes, float] = {}
         self._began_s = 0.0
+        # How the proof has left its keys, and those that another client has changed since then.
+        self._left: dict[bytes, object] = {}
+        self._foreign: set[bytes] = set()
         self._lives_ms: dict[bytes, int] = {}
         # All keys, while a command runs that may write any of them.
         self._before_wide: dict[bytes, _Dump] | None = None
@@ -110,6 +116,7 @@ class KeptKeys:
     def begin_command(self, read: set[bytes], written: set[bytes], *, is_wide: bool) -> None:
         """Note what commands are about to change, and give their keys the rest of their lives."""
         mortal = (read | written) & self._lives_ms.keys()
+        self._notice_others(self._left if is_wide else written | mortal)
         first = sorted((written | mortal) - self._original.keys())
         self._remember(first, self._dumps(first))
         for key in mortal - self._touched:
@@ -126,6 +133,20 @@ class KeptKeys:
         for key in keys:
             self._original.setdefault(key, dumps.get(key))
 
+    def _signs(self, keys: list[bytes]) -> dict[bytes, object]:
+        """Return what changes with each key. The dump of a collection may also change its order by itself."""
+        signs: dict[bytes, object] = dict.fromkeys(keys)
+        for key, dump in self._dumps(keys).items():
+            signs[key] = dump.data if dump.data[0] == _DUMPED_STRING else sorted(dump.data[:-_CHECKSUM_BYTES])
+        return signs
+
+    def _notice_others(self, keys: Iterable[bytes]) -> None:
+        """Before the proof changes keys again: what another client has made of one is what remains in the end."""
+        signs = self._signs([key for key in keys if key in self._left])
+        changed = [key for key, sign in signs.items() if sign != self._left.pop(key)]
+        self._foreign.update(changed)
+        self._original |= dict.fromkeys(changed) | self._dumps(changed)
+
     def end_command(self, watched: set[bytes]) -> list[bytes]:
         """Take over the lives of the keys that the commands have used, and return those that have a new one.
 
@@ -141,6 +162,7 @@ class KeptKeys:
                 renewed[key] = _roundest(rest_ms, most_ms)
         self._lives_ms |= renewed
         self._ask_all([("PEXPIRE", key, _PARKED_MS) for key in self._in_use.keys() - watched if key in self._lives_ms])
+        self._left |= self._signs(list(self._in_use.keys() - watched))
         self._in_use = {key: since_s for key, since_s in self._in_use.items() if key in watched}
         return list(renewed)
 
@@ -195,7 +217,11 @@ class KeptKeys:
 
     def changes(self) -> tuple[list[Record], list[Record]]:
         """Return the keys that the run has used, as they are and as they were."""
+        self._notice_others(self._touched)
+        if self._foreign:
+            raise NoVerdict(f"another client writes {min(self._foreign)!r}; give the test its own Redis database")
         keys = sorted(self._touched)
+        self._left |= self._signs(keys)
         return list(self._records(keys).values()), [
             self._first_records[key] for key in keys if key in self._first_records
         ]
@@ -205,11 +231,13 @@ class KeptKeys:
     def undo_run(self) -> None:
         """Put back what the run has changed."""
         self._find_wide_changes()
+        self._notice_others(self._touched)
         for key in self._touched:
             if (dump := self._start.get(key)) is None:
                 self.ask("DEL", key)
             else:
                 self.ask("RESTORE", key, _PARKED_MS if dump.life_ms else 0, dump.data, "REPLACE")
+        self._left |= self._signs(list(self._touched))
         self._touched = set()
         self._in_use = {}
         self._lives_ms = {key: dump.life_ms for key, dump in self._start.items() if dump.life_ms}
@@ -217,6 +245,7 @@ class KeptKeys:
     def undo_all(self) -> None:
         """Put back all that the proof has changed. A key expires when it would have without the proof."""
         self._find_wide_changes()
+        self._notice_others(self._left)
         for key, dump in self._original.items():
             if dump is None:
                 self.ask("DEL", key)

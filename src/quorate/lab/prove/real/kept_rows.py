@@ -109,6 +109,9 @@ class KeptRows:
         self._foreign_xids: list[range] = []
         self._idle_since = self._next_xid()
         self._writer_count = 0
+        self._deleted_from: set[Relation] = set()
+        self._updated: set[Relation] = set()
+        self._shared_table = ""
 
     def schema(self) -> Schema:
         """Return the schema."""
@@ -154,7 +157,10 @@ class KeptRows:
             "AND pg_has_role(usesysid, 'USAGE')"
         )
         deadline = time.monotonic() + PATIENCE_S
-        while self._query(f"SELECT 1 FROM pg_locks WHERE {chosen} LIMIT 1") and time.monotonic() < deadline:
+        # A predicate lock blocks nothing, and may outlive its backend.
+        while self._query(f"SELECT 1 FROM pg_locks WHERE {chosen} AND mode != 'SIReadLock' LIMIT 1"):
+            if time.monotonic() > deadline:
+                raise NoVerdict(f"a connection of a run still has its locks {PATIENCE_S} s after its end")
             time.sleep(0.001)
         self._pids = self._pids - pids
 
@@ -174,11 +180,15 @@ class KeptRows:
             if sequence in used - self._touched:
                 self._shift(sequence)
         self._touched |= used
+        if footprint.is_opaque or footprint.names & {"delete", "truncate"}:
+            self._deleted_from |= used
+        if "update" in footprint.names:
+            self._updated |= used
         self._note_foreign_xids()
         self._writer_count += 1
 
     def _shift(self, sequence: Relation) -> None:
-        """Let a sequence skip a number of ids that no other one skips."""
+        """Make a sequence skip a number of ids that no other one skips."""
         shift = self._shifts.setdefault(sequence, ID_SHIFT * (len(self._shifts) + 1))
         value, is_called = self._start.sequences[sequence]
         self._query(
@@ -190,6 +200,7 @@ class KeptRows:
     def note_unannounced_write(self) -> None:
         """Note that the run may have changed anything."""
         self._touched.update(self._readable)
+        self._deleted_from.update(self._readable)
         self._idle_since = self._next_xid()
 
     def end_write(self) -> None:
@@ -243,12 +254,13 @@ class KeptRows:
         removed: list[Record] = []
         for table in [one for one in self._start.rows if one in self._touched]:
             versions = self._versions(table)
-            if self._foreign_rows(table, versions):
-                raise NoVerdict(f"another client writes to {table.subject}; give the test a database of its own")
+            self._adopt(table, versions)
             before = Counter(self._start.rows[table])
             after = Counter(version.text for version in versions)
             added += self._records(table, list((after - before).elements()))
             removed += self._records(table, list((before - after).elements()))
+        if self._shared_table:
+            raise NoVerdict(f"another client writes to {self._shared_table}; give the test a database of its own")
         return added, removed
 
     def _records(self, table: Relation, texts: list[str]) -> list[Record]:
@@ -306,38 +318,42 @@ class KeptRows:
         found = {table: self._versions(table) for table in self._touched if table.kind == "r"}
         doomed = {}
         for table, versions in found.items():
-            self._adopt(table, self._foreign_rows(table, versions))
+            self._adopt(table, versions)
             wanted = self._start.rows[table]
             if (surplus := _surplus(versions, wanted)) or len(versions) != len(wanted):
                 doomed[table] = surplus
         if doomed:
             self._rewrite(doomed, found)
+            self._idle_since = self._next_xid()
         return bool(doomed)
 
-    def _foreign_rows(self, table: Relation, versions: list[_Version]) -> list[str]:
-        """Return the rows that other clients have written since the proof began."""
+    def _adopt(self, table: Relation, versions: list[_Version]) -> None:
+        """Keep what other clients have certainly written since the proof began, and the ids that they have taken."""
         self._note_foreign_xids()
+        if not self._foreign_xids:
+            return
         known = set(self._start.rows[table])
         new = [one for one in versions if one.text not in known]
-        return [one.text for one in new if any(one.xmin in xids for xids in self._foreign_xids)]
-
-    def _adopt(self, table: Relation, texts: list[str]) -> None:
-        """Keep the rows of another client, and the ids that they have taken."""
-        if not texts:
+        foreign = [one.text for one in new if any(one.xmin in xids for xids in self._foreign_xids)]
+        obsolete = set(self._keys(table, foreign))
+        old_keys = set(self._keys(table, list(known - {one.text for one in versions})))
+        new_keys = set(self._keys(table, [one.text for one in new])) - obsolete
+        # An update of the proof may have changed the key of a row, or moved it to another partition.
+        may_have_moved = bool(new_keys - old_keys) or table.name != table.subject.lower()
+        if table.primary_key and table not in self._deleted_from and not (table in self._updated and may_have_moved):
+            obsolete |= old_keys - new_keys
+        if not obsolete:
             return
-
-        def keys(rows: list[str]) -> list[str]:
-            columns = ", ".join(map(quoted, table.primary_key or table.types))
-            return self._query(f"SELECT ROW({columns})::text FROM unnest({_array(rows, table.sql)})")
-
-        replaced = set(keys(texts))
+        self._shared_table = table.subject
         for content in (self._original, self._start):
-            rows = content.rows[table]
-            content.rows[table] = [
-                row for row, key in zip(rows, keys(rows), strict=True) if key not in replaced
-            ] + texts
+            rows = zip(content.rows[table], self._keys(table, content.rows[table]), strict=True)
+            content.rows[table] = [row for row, key in rows if key not in obsolete] + foreign
             for sequence in table.sequences.values():
                 content.sequences.pop(sequence, None)
+
+    def _keys(self, table: Relation, texts: list[str]) -> list[tuple[str]]:
+        columns = ", ".join(map(quoted, table.primary_key or table.types))
+        return self._query(f"SELECT ROW({columns})::text FROM unnest({_array(texts, table.sql)})")
 
     def _rewrite(self, doomed: dict[Relation, set[str]], found: dict[Relation, list[_Version]]) -> None:
         """In one transaction, delete the doomed rows, and insert those that are then missing."""

@@ -12,11 +12,12 @@ from quorate.common.sql_errors import CommitUnknown
 from quorate.kernel.errors import UsageError
 from quorate.lab.prove.forks import Missing, NoVerdict
 from quorate.lab.prove.orders import Access
-from quorate.lab.prove.points import Point, Points, own_place
+from quorate.lab.prove.points import SERVICES, Point, Points, own_place
 from quorate.lab.prove.real.access import Login, RealAccess
 from quorate.lab.prove.real.footprints import Footprint
 from quorate.lab.prove.real.keeper import Keeper
 from quorate.lab.prove.real.kept_rows import PATIENCE_S, Schema
+from quorate.lab.prove.real.ticket_offers import TicketOffers
 from quorate.lab.prove.statements import ALL_TABLES, Reading
 from quorate.sim import _outside, _running_incarnation
 from quorate.sqlcore import POSTGRESQL
@@ -34,6 +35,11 @@ LOCAL_VERBS: Final = (
 )  # fmt: skip
 # SQLAlchemy asks for these when it first connects, while it holds a lock of `threading`.
 _GREETINGS: Final = {"version", "current_schema", "to_regtype", "pg_type"}
+_CLOCKS: Final = {"now", "current_timestamp", "statement_timestamp", "transaction_timestamp", "clock_timestamp"}
+_CLOCK_LEAD_S_MAX: Final = 35
+_TICKETS: Final = "quorate_tickets"
+# Only a new ticket is the application's business. The rest belongs to the workers.
+_TICKET_TABLES: Final = {_TICKETS, "quorate_receipts", "quorate_binding"}
 _VIEWS_OF_OTHERS: Final = {"pg_locks", "pg_stat_activity"}
 
 
@@ -85,6 +91,7 @@ class Links:
     def __init__(self, points: Points, access: RealAccess, stop: Callable[[Exception], Exception]) -> None:
         self.points = points
         self.is_shifted = False
+        self._tickets = TicketOffers()
         self.schemas: dict[Keeper, Schema] = {one: one.schema() for one in access.databases.values()}
         self._access = access
         self._stop = stop
@@ -170,8 +177,14 @@ class Links:
                 point.is_in_transaction = link.is_in_transaction
 
         def run() -> T:
+            if whole.names & _CLOCKS and whole.names & {"select", "<", ">", "<=", ">=", "between"}:
+                _wait_for_real_clock()
             account()
-            return self._run(link, point, whole, execute)
+            result = self._run(link, point, whole, execute)
+            if ("", _TICKETS) in point.committed:
+                point.access.writes.add(SERVICES)
+                self._tickets.offer()
+            return result
 
         try:
             return self.points.visit(point, run)
@@ -192,6 +205,8 @@ class Links:
 
     def _point_of(self, link: Link, text: str, read: Reading, direct: Footprint, whole: Footprint) -> Point | None:
         is_wide = _is_wide(link, read, direct, whole)
+        if whole.names & _TICKET_TABLES and (read.verb, read.target) != ("insert", _TICKETS):
+            return None
         if read.verb in _ENDINGS and not (link.ending.reads or link.ending.writes):
             return None
         if not is_wide and read.verb in LOCAL_VERBS:
@@ -334,6 +349,14 @@ def _is_wide(link: Link, read: Reading, direct: Footprint, whole: Footprint) -> 
         or whole.names & _VIEWS_OF_OTHERS
         or (direct.targets & link.schema.names) - {read.target}
     )
+
+
+def _wait_for_real_clock() -> None:
+    """Keep the server from finding the times of the code in its future. Only the first runs are ahead of real time."""
+    simulated_s = time.time()
+    with _outside():
+        if 0 < (lead_s := simulated_s - time.time()) <= _CLOCK_LEAD_S_MAX:
+            time.sleep(lead_s)
 
 
 def _has_cycle(blockers: dict[int, list[int]]) -> bool:

@@ -71,7 +71,7 @@ class Psycopg2:
             extensions.ISOLATION_LEVEL_REPEATABLE_READ: "repeatable read",
             extensions.ISOLATION_LEVEL_SERIALIZABLE: "serializable",
         }
-        login = Login.of("psycopg2", dsn, extensions.parse_dsn(dsn))
+        login = Login.of("psycopg2", dsn, {})
         return self._links.connect(login, connect, lambda one: levels.get(one.isolation_level, ""))
 
     def _wait(self, connection: Any) -> None:

@@ -45,9 +45,7 @@ class Psycopg3:
             connection = real(kind, conninfo, **options)
             return connection, connection.pgconn.exec_(b"SHOW default_transaction_isolation").get_value(0, 0).decode()
 
-        parameters = {name: value for name, value in options.items() if name not in real.__kwdefaults__}
-        dsn = self._psycopg.conninfo.make_conninfo(conninfo, **parameters)
-        login = Login.of("psycopg", dsn, self._psycopg.conninfo.conninfo_to_dict(dsn))
+        login = Login.of("psycopg", conninfo, options)
         known = self._psycopg.IsolationLevel
         levels = {known.REPEATABLE_READ: "repeatable read", known.SERIALIZABLE: "serializable"}
         return self._links.connect(login, connect, lambda one: levels.get(one.isolation_level, ""))

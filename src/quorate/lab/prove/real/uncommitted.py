@@ -16,9 +16,9 @@ def open_connections() -> list[Any]:
     """Return the connections of this process to PostgreSQL."""
     found = []
     for module, name in (("psycopg", "BaseConnection"), ("psycopg2.extensions", "connection")):
-        if module in sys.modules:
+        if sys.modules.get(module):
             found += [one for one in instances(getattr(sys.modules[module], name)) if not one.closed]
-    return found
+    return [one for one in found if one.fileno() >= 0]  # another thread may just be connecting
 
 
 def refuse_uncommitted(writers: set[int]) -> None:
