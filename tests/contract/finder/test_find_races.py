@@ -64,6 +64,7 @@ def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
     assert 'errors="0" failures="0" skipped="0"' in (project.path / "suite.xml").read_text()
 
 
+@pytest.mark.soak
 def test_requests_beyond_the_budget_are_counted(project):
     assert project.find("Basic", "--races-budget=0", status=0).count("2 requests: 2 beyond the budget") == 2
 
@@ -98,7 +99,8 @@ def test_an_accepted_finding_survives_an_edit_and_does_not_hide_a_new_one(projec
     views.write_text("\n\n" + views.read_text())
 
     assert project.find("webtest", status=0).count("0 new findings, 1 accepted") == 2
-    assert "shop_gift: 1 too many" in project.find("webtest", status=1, VERSION="worse")
+    project.paste_tests(project.find("webtest", status=1, VERSION="worse"))
+    assert "shop_gift: 1 too many" in project.django("printed.py", "-k", "test_race", status=1, VERSION="worse")
 
 
 @pytest.mark.soak
@@ -119,7 +121,7 @@ def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
 def test_what_cannot_be_searched_is_counted_and_has_no_second_effect(project):
     report = project.find("gap", status=1)
 
-    assert report.count("5 requests: 3 skipped for outside effects, 2 without a verdict") == 2, report
+    assert report.count("6 requests: 4 skipped for outside effects, 2 without a verdict") == 2, report
     assert (project.path / "exports").read_text() == "file\nprocess\n"
 
 

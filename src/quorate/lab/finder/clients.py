@@ -5,6 +5,7 @@ Each hook is below the encoding of the body and the following of redirects, so i
 
 import copy
 import functools
+import importlib
 import io
 import re
 from collections.abc import Callable
@@ -161,19 +162,16 @@ def _watch_starlette(listener: Listener, module: Any) -> None:
             response = real(twin, request)
             return _response(response.status_code, response.headers, response.read())
 
-        async def app(scope: dict[str, Any], *channels: object) -> None:
-            try:
-                await transport.app(scope, *channels)
-            finally:
-                if pattern := getattr(scope.get("route"), "path", ""):
-                    listener.on_route(_with_prefix(pattern, request.url.path))
-
-        watched = copy.copy(transport)
-        watched.app = app
         with listener.around(ClientRequest(request.method, request.url.path, duplicate)):
-            return real(watched, request)
+            return real(transport, request)
+
+    def connect(real: Any, connection: Any, *args: object, **options: object) -> None:
+        real(connection, *args, **options)
+        if pattern := getattr(connection.scope.get("route"), "path", ""):
+            listener.on_route(_with_prefix(pattern, connection.scope["path"]))
 
     wrap(module._TestClientTransport, "handle_request", handle)
+    wrap(importlib.import_module("starlette.requests").HTTPConnection, "__init__", connect)
 
 
 def _with_prefix(pattern: str, path: str) -> str:

@@ -27,8 +27,17 @@ def close_idle_connections() -> None:
     """Empty the pools of SQLAlchemy, because PostgreSQL copies only a database without connections."""
     if sqlalchemy := sys.modules.get("sqlalchemy"):
         for engine in instances(sqlalchemy.engine.Engine):
-            if engine.driver in _DRIVERS and not engine.dialect.is_async:
+            if type(engine.pool) is sqlalchemy.pool.QueuePool and engine.driver in _DRIVERS:
                 engine.pool.dispose()
+
+
+def why_not_copied(dialect: Any, name: str | None) -> str:
+    """Return why the search cannot have a copy of the database of an engine, or ""."""
+    if dialect.driver not in _DRIVERS or dialect.is_async:
+        return "the search follows only synchronous engines, with psycopg or psycopg2"
+    if "test" not in (name or "").lower():
+        return f"the search copies only a database with 'test' in its name, got {name!r}"
+    return ""
 
 
 def _separate_name(name: str) -> str:
@@ -78,7 +87,7 @@ class SeparateDatabases(contextlib.ExitStack):
     def _redirect_engine(self, dialect: Any, _record: object, _args: object, parameters: dict[str, Any]) -> None:
         """Connect to a copy of a test database. SQLAlchemy has no common way to create one."""
         name = parameters.get("dbname", "")
-        if dialect.driver not in _DRIVERS or "test" not in name.lower() or name in self.names:
+        if why_not_copied(dialect, name) or name in self.names:
             return
         copy = _separate_name(name)
         if copy not in self.names:

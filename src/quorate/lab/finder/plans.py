@@ -51,6 +51,7 @@ class SearchPlan(NamedTuple):
     redis: Sequence[str]
     budget_s: float = math.inf
     ignore: Sequence[str] = ()
+    needs_one_failure: bool = False
 
 
 class SearchResult(NamedTuple):

@@ -41,7 +41,7 @@ class Replays:
     def _card(self, plan: SearchPlan) -> Card:
         results: list[SearchResult] = []
         close_idle_connections()
-        run_plan(self._config, plan, results)
+        run_plan(self._config, plan._replace(needs_one_failure=True), results)
         [result] = results
         if shown := Finding(sightings_of(results), set()).first_new(()):
             return shown.failure.card

@@ -22,7 +22,7 @@ def sections(
         findings = merged(sightings_of(own))
         new = [(finding, shown) for finding in findings if (shown := finding.first_new(accepted))]
         new.sort(key=lambda pair: pair[1].subject == "response")
-        yield f"new findings of {_TITLES[kind]}", [line for pair in new for line in _finding(*pair, plan)]
+        yield f"new findings of {_TITLES[kind]}", [line for pair in new for line in _finding(*pair, accepted, plan)]
         words = {ending: ending.value for ending in Ending}
         if kind == "race":
             words[Ending.HELD] = f"held up to {_counted(plan.switch_count_max, 'switch', 'switches')}"
@@ -47,15 +47,16 @@ def _request(result: SearchResult) -> str:
     return f"{result.target.name} in {result.target.position.test}"
 
 
-def _finding(finding: Finding, shown: Sighting, plan: SearchPlan) -> Iterator[str]:
+def _finding(finding: Finding, shown: Sighting, accepted: Collection[str], plan: SearchPlan) -> Iterator[str]:
     yield shown.failure.card.summary()
     positions = {one.result.target.position for one in finding.sightings}
     yield f"  seen in   {_counted(len(positions), 'request', 'requests')}, as:"
     yield from (f"{'':<12}{entry}" for entry in sorted({one.entry for one in finding.sightings}))
-    yield from ["", *_test(shown.result, plan), "", ""]
+    ignored = sorted(one.subject for one in sightings_of([shown.result]) if one.entry in accepted)
+    yield from ["", *_test(shown.result, ignored, plan), "", ""]
 
 
-def _test(result: SearchResult, plan: SearchPlan) -> list[str]:
+def _test(result: SearchResult, ignored: list[str], plan: SearchPlan) -> list[str]:
     position, name, _ = result.target
     words = re.findall(r"[a-z0-9]+", re.sub(r"\(.*?\)|<.*?>|\{.*?\}", "", name.lower()))
     arguments = ["test", f"request={position.number}"]
@@ -63,6 +64,8 @@ def _test(result: SearchResult, plan: SearchPlan) -> list[str]:
         arguments.append(f"fixture={position.fixture!r}")
     if result.kind == "race" and plan.switch_count_max != 1:
         arguments.append(f"switches={plan.switch_count_max}")
+    if ignored:
+        arguments.append(f"ignore={ignored!r}")
     if plan.redis:
         arguments.append(f"redis={plan.redis!r}")
     # Routes that differ only in their parameters must not give the same name.
@@ -81,5 +84,5 @@ def _gaps(results: Sequence[SearchResult]) -> Iterator[str]:
         for what in one.card._left_out if one.card else ():
             by_reason[f"left out: {what}"].append(one)
     for reason, own in sorted(by_reason.items()):
-        yield reason
+        yield reason.replace("a stand-in in `outside`", "a mock").replace("pass redis=", "pass --races-redis=")
         yield f"  {_counted(len({one.target for one in own}), 'request', 'requests')}, such as {_request(own[0])}"

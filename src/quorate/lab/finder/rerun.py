@@ -18,7 +18,7 @@ from quorate.kernel.errors import UsageError
 from quorate.lab.finder.clients import ClientRequest, watch_clients
 from quorate.lab.finder.databases import SeparateDatabases
 from quorate.lab.finder.plans import PLAN_FILE, RESULTS_FILE, Ending, Kind, SearchPlan, SearchResult, Target
-from quorate.lab.finder.survey import OutsideEffect, SurveyCard, real_time_s, survey
+from quorate.lab.finder.survey import Extent, OutsideEffect, SurveyCard, real_time_s, survey
 from quorate.lab.finder.watch import Numbering
 from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.source import Scenario
@@ -122,7 +122,7 @@ class _Rerun(Numbering):
                         self._target.name or f"{request.method} {request.path}",
                         sends if kind == "race" else sends[:1],
                         self._scenario(kind),
-                        self._began_s + self._plan.budget_s,
+                        Extent(self._began_s + self._plan.budget_s, self._plan.needs_one_failure),
                     )
                     self._end(_ending_of(card), card.obstacle, card)
                     if card.has_no_effect:

@@ -1,8 +1,9 @@
 """Gathers the requests of a suite, has them searched after its last test, and fails the session for new findings."""
 
+import sys
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 import pytest
@@ -12,6 +13,8 @@ from quorate.lab.finder.findings import add_accepted, read_accepted, sightings_o
 from quorate.lab.finder.plans import KINDS, Ending, RerunFailed, SearchPlan, SearchResult, Target, run_plan
 from quorate.lab.finder.report import sections
 from quorate.lab.finder.watch import REQUESTS, SeenRequest, Watch
+
+_EARLIER_EFFECT: Final = "an earlier request of the test uses the network or a child process"
 
 
 def start_finder(config: pytest.Config) -> None:
@@ -98,11 +101,13 @@ class _Finder:
             for one in requests:
                 if test in self._failed_tests:
                     one.obstacle = "the test has failed"
-                if not one.obstacle:
+                if not one.obstacle and not one.follows_effect:
                     chosen.append(one)
         left_s = self._plan.budget_s
         if terminal := self._config.pluginmanager.getplugin("terminalreporter"):
             terminal.write(f"\nfind-races: searching for up to {left_s:g} s", flush=True)
+        if orm := sys.modules.get("sqlalchemy.orm"):
+            orm.close_all_sessions()
         close_idle_connections()
         for batch in batches_of(chosen):
             if left_s > 0:
@@ -119,6 +124,8 @@ class _Finder:
             for kind in KINDS:
                 if request.obstacle:
                     self._results.append(SearchResult(target, kind, Ending.UNKNOWN, request.obstacle))
+                elif request.follows_effect:
+                    self._results.append(SearchResult(target, kind, Ending.OUTSIDE, _EARLIER_EFFECT))
                 elif (request.position, kind) not in done:
                     self._results.append(SearchResult(target, kind, ending, reason))
 

@@ -39,30 +39,41 @@ class SurveyCard(Card):
     has_no_effect: bool = False
 
 
+class Extent(NamedTuple):
+    """When a search ends early."""
+
+    # A `real_time_s`.
+    deadline_s: float
+    # Whether one failure is enough. A different response alone is not, because a later run may show wrong rows.
+    needs_one_failure: bool
+
+
 def real_time_s() -> float:
     """Return the time of a clock that neither the simulator nor a test's frozen time replaces."""
     return os.times().elapsed
 
 
-def survey(name: str, requests: Sequence[Request], scenario: Scenario, deadline_s: float) -> SurveyCard:
-    """Search until the end, or until a `real_time_s`. Raise OutsideEffect, NoVerdict or UsageError."""
-    card = prove_requests(name, requests, scenario, None, make_proof=functools.partial(_Survey, deadline_s))
+def survey(name: str, requests: Sequence[Request], scenario: Scenario, extent: Extent) -> SurveyCard:
+    """Race or crash some requests. Raise OutsideEffect, NoVerdict or UsageError."""
+    card = prove_requests(name, requests, scenario, None, make_proof=functools.partial(_Survey, extent))
     if not isinstance(card, SurveyCard):
         raise NoVerdict(card.obstacle)
     return card
 
 
 class _Survey(_Proof):
-    def __init__(self, deadline_s: float, card: Card, *args: Any) -> None:
-        self._deadline_s = deadline_s
+    def __init__(self, extent: Extent, card: Card, *args: Any) -> None:
+        self._extent = extent
         self._whole = SurveyCard(card.target, card.kind, dict(card.tested))
         self._calm: Trace | None = None
         super().__init__(self._whole, *args)
 
     def _run(self, plan: Plan) -> Trace:
-        if real_time_s() >= self._deadline_s:
+        if real_time_s() >= self._extent.deadline_s:
             self._whole.is_out_of_time = True
             raise NoVerdict("the budget has ended")
+        if self._extent.needs_one_failure and self._whole.failures.keys() - {"response"}:
+            raise NoVerdict("the search has ended at its first failure")
         trace = super()._run(plan)
         if not self._has_effect and not trace.errors:
             self._whole.has_no_effect = True
@@ -87,7 +98,8 @@ class _Survey(_Proof):
     def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
         # An `assert` of a view is an error like any other here, and not the invariant of a test.
         trace.violation = ""
-        new = {name: text for name, text in (wrong or {}).items() if _subject(name, trace) not in self._whole.failures}
+        known = {*self._whole.failures, *self._scenario.ignore}
+        new = {name: text for name, text in (wrong or {}).items() if _subject(name, trace) not in known}
         if new:
             failure = self._failure(trace, new | (wrong or {}), schedule)
             self._whole.failures.update({_subject(name, trace): failure for name in new})

@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
 from typing import Any, Final
@@ -10,11 +11,13 @@ import msgspec
 import pytest
 
 from quorate.lab.finder.clients import ClientRequest, watch_clients, without_ids, wrap
+from quorate.lab.finder.databases import why_not_copied
 from quorate.lab.prove.patching import when_imported
 
 # The attribute of a test's report that has its requests. xdist sends it to the controller.
 REQUESTS: Final = "quorate_requests"
 _READING_METHODS: Final = ("GET", "HEAD", "OPTIONS")
+_EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
 # This only ranks the requests, so a match inside a literal does no harm.
 _WRITE: Final = re.compile(
     r"\b(?:(?:INSERT(?: OR \w+)?|MERGE)\s+INTO|DELETE\s+FROM|(?<!FOR )UPDATE)\s+[^\s(]+", re.IGNORECASE
@@ -39,6 +42,8 @@ class SeenRequest(msgspec.Struct):
     writes: set[str] = set()
     # Whether Django empties the database after its test, and so deletes the rows of the migrations.
     is_flushed: bool = False
+    # Whether an earlier request of its test has used the network or a process, and so must not run again.
+    follows_effect: bool = False
     # Why it cannot be searched, or "".
     obstacle: str = ""
 
@@ -85,10 +90,13 @@ class Watch(Numbering):
 
     def __init__(self) -> None:
         super().__init__()
+        self._has_effect = False
         self._seen: list[SeenRequest] = []
         self._current: SeenRequest | None = None
         watch_clients(self)
+        sys.addaudithook(self._on_audit)
         when_imported("django.db.backends.utils", self._watch_django)
+        when_imported("httpx", self._watch_httpx)
         when_imported("sqlalchemy", self._watch_sqlalchemy)
 
     @contextlib.contextmanager
@@ -98,6 +106,7 @@ class Watch(Numbering):
             yield
             return
         seen = SeenRequest(self.next_position(), request.method, without_ids(request.path))
+        seen.follows_effect = self._has_effect
         self._current = seen
         try:
             yield
@@ -110,6 +119,18 @@ class Watch(Numbering):
         """See `Listener`."""
         if self._current is not None:
             self._current.route = pattern
+
+    def _on_audit(self, event: str, _args: object) -> None:
+        """A plain socket does not count, because it may lead to Quorate or Redis."""
+        if self._current is not None and event in _EFFECT_EVENTS:
+            self._has_effect = True
+
+    def _watch_httpx(self, httpx: Any) -> None:
+        def send(real: Any, *args: object, **options: object) -> Any:
+            self._has_effect |= self._current is not None
+            return real(*args, **options)
+
+        wrap(httpx.HTTPTransport, "handle_request", send)
 
     def _watch_django(self, module: Any) -> None:
         def execute(real: Any, cursor: Any, sql: object, *args: object) -> Any:
@@ -125,6 +146,8 @@ class Watch(Numbering):
         def execute(connection: Any, _cursor: object, sql: str, *_: object) -> None:
             engine = connection.engine
             self._on_statement(sql, engine.name, is_in_quorate=engine.driver.startswith("quorate"))
+            if self._current is not None and engine.name == "postgresql" and not engine.driver.startswith("quorate"):
+                self._current.obstacle = self._current.obstacle or why_not_copied(engine.dialect, engine.url.database)
 
         sqlalchemy.event.listen(sqlalchemy.engine.Engine, "before_cursor_execute", execute)
 
@@ -142,4 +165,5 @@ class Watch(Numbering):
         if report.when == "teardown":
             setattr(report, REQUESTS, msgspec.to_builtins(self._seen))
             self._seen = []
+            self._has_effect = False
         return report

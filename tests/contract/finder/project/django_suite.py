@@ -59,6 +59,8 @@ def test_more_with_webtest():
 def test_gap_outside(db, client, how):
     with socket.create_server(("127.0.0.1", 0)) as server:
         assert client.post(f"/export/{server.getsockname()[1] if how == 'network' else how}").status_code == 200
+    if how == "process":
+        assert client.post("/locked", {"code": "welcome"}).status_code == 200
 
 
 def test_gap_failure(db, client):
