@@ -113,7 +113,8 @@ def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
 
     report = project.find("test_more", *args, status=1, DRIVER=driver)
 
-    assert report.count("1 new finding, 0 accepted\n  4 requests: 3 refuted, 1 wrote nothing") == 2, report
+    assert "double clicks: 1 new finding, 0 accepted" in report
+    assert report.count("4 requests: 3 refuted, 1 wrote nothing") == 2, report
     assert "race POST /api -> shop_order" in report
 
 

@@ -94,7 +94,8 @@ def _watch_django(listener: Listener, module: Any) -> None:
 
     def resolve(real: Any, *args: object) -> Any:
         match = real(*args)
-        listener.on_route("/" + match.route.removeprefix("^").removesuffix("$"))
+        pattern = match.route.removeprefix("^").removesuffix("$")
+        listener.on_route("/" + re.sub(r"\(\?P(<\w+>)[^()]*\)", r"\1", pattern))
         return match
 
     wrap(module.Client, "request", request)

@@ -75,10 +75,10 @@ class SeparateDatabases(contextlib.ExitStack):
     def _create_for_django(self, real: Any, creation: Any, *args: object, **options: object) -> Any:
         settings = creation.connection.settings_dict["TEST"]
         if hasattr(creation.connection, "_join"):
-            from quorate.django.locations import name_in, renamed
+            from quorate.django import locations
 
             url = creation._get_test_db_name()
-            settings["NAME"] = renamed(url, _separate_name(name_in(url)))
+            settings["NAME"] = locations.renamed(url, _separate_name(locations.name_in(url)))
         elif creation.connection.vendor == "postgresql":
             settings["NAME"] = _separate_name(creation._get_test_db_name())
             self.names.append(settings["NAME"])

@@ -4,6 +4,7 @@ An *entry* of that file names a kind of search, a route, and one subject that tu
 and no test, so it stays valid when code moves, and when another test is the first to reach the route.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,10 +33,9 @@ class Sighting(NamedTuple):
 
 @dataclass
 class Finding:
-    """The sightings that have the same route, or the same statements as their cause."""
+    """The sightings that have the same statements as their cause; if those are not known, the same route."""
 
     sightings: list[Sighting]
-    marks: set[object]
 
     def first_new(self, accepted: Collection[str]) -> Sighting | None:
         """Return a sighting that is not accepted. Wrong rows and errors tell more than a different response."""
@@ -49,16 +49,14 @@ def sightings_of(results: Iterable[SearchResult]) -> list[Sighting]:
 
 
 def merged(sightings: Iterable[Sighting]) -> list[Finding]:
-    """Return the findings of one kind of search."""
-    findings: list[Finding] = []
-    for sighting in sightings:
-        name = sighting.result.target.name
-        marks = {name, sighting.failure.cause or name}
-        equal = [one for one in findings if one.marks & marks]
-        findings = [one for one in findings if not one.marks & marks]
-        earlier = [known for one in equal for known in one.sightings]
-        findings.append(Finding([*earlier, sighting], set[object](marks).union(*(one.marks for one in equal))))
-    return findings
+    """Return the findings of one kind of search.
+
+    A route may have several. Otherwise one race in a middleware would merge the findings of all routes.
+    """
+    by_cause = defaultdict(list)
+    for one in sightings:
+        by_cause[one.failure.cause or one.result.target.name].append(one)
+    return [Finding(own) for own in by_cause.values()]
 
 
 def read_accepted(path: Path) -> set[str]:

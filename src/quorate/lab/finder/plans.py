@@ -85,9 +85,13 @@ def run_plan(config: pytest.Config, plan: SearchPlan, results: list[SearchResult
             command.append(f"--override-ini=cache_dir={directory / 'cache'}")
         command += map(str, config.invocation_params.args)
         with (directory / "log").open("wb") as log:
-            status = subprocess.call(
+            process = subprocess.Popen(
                 command, cwd=config.invocation_params.dir, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+        # Ctrl-C reaches that process too. It then removes its databases, and its results so far are reported.
+        with contextlib.suppress(KeyboardInterrupt):
+            process.wait()
+        status = process.wait()
         with (directory / RESULTS_FILE).open("rb") as file, contextlib.suppress(EOFError):
             while True:
                 results.append(pickle.load(file))

@@ -43,6 +43,6 @@ class Replays:
         close_idle_connections()
         run_plan(self._config, plan._replace(needs_one_failure=True), results)
         [result] = results
-        if shown := Finding(sightings_of(results), set()).first_new(()):
+        if shown := Finding(sightings_of(results)).first_new(()):
             return shown.failure.card
         return result.card or Card(result.target.position.test, result.kind, {}, obstacle=result.reason)

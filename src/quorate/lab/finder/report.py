@@ -52,13 +52,15 @@ def _finding(finding: Finding, shown: Sighting, accepted: Collection[str], plan:
     positions = {one.result.target.position for one in finding.sightings}
     yield f"  seen in   {_counted(len(positions), 'request', 'requests')}, as:"
     yield from (f"{'':<12}{entry}" for entry in sorted({one.entry for one in finding.sightings}))
-    ignored = sorted(one.subject for one in sightings_of([shown.result]) if one.entry in accepted)
+    # The test must fail for this finding, and not for another one of the same request.
+    own = {one.subject for one in finding.sightings if one.result is shown.result and one.entry not in accepted}
+    ignored = sorted({one.subject for one in sightings_of([shown.result])} - own)
     yield from ["", *_test(shown.result, ignored, plan), "", ""]
 
 
 def _test(result: SearchResult, ignored: list[str], plan: SearchPlan) -> list[str]:
     position, name, _ = result.target
-    words = re.findall(r"[a-z0-9]+", re.sub(r"\(.*?\)|<.*?>|\{.*?\}", "", name.lower()))
+    words = re.findall(r"[a-z0-9]+", re.sub(r"<[^<>]*+>|\{[^{}]*+\}", "", name.lower()))
     arguments = ["test", f"request={position.number}"]
     if position.fixture:
         arguments.append(f"fixture={position.fixture!r}")
@@ -68,9 +70,10 @@ def _test(result: SearchResult, ignored: list[str], plan: SearchPlan) -> list[st
         arguments.append(f"ignore={ignored!r}")
     if plan.redis:
         arguments.append(f"redis={plan.redis!r}")
-    # Routes that differ only in their parameters must not give the same name.
+    # A route may have several findings, whose tests need different names.
+    digest = zlib.crc32(repr((position, ignored)).encode()) % 0x10000
     return [
-        f"def test_{result.kind}_{'_'.join(words)}_{zlib.crc32(name.encode()) % 0x10000:04x}(quorate_replay):",
+        f"def test_{result.kind}_{'_'.join(words)}_{digest:04x}(quorate_replay):",
         f"    test = {position.test!r}",
         f"    quorate_replay.{result.kind}({', '.join(arguments)}).check()",
     ]

@@ -101,7 +101,7 @@ class _Survey(_Proof):
         known = {*self._whole.failures, *self._scenario.ignore}
         new = {name: text for name, text in (wrong or {}).items() if _subject(name, trace) not in known}
         if new:
-            failure = self._failure(trace, new | (wrong or {}), schedule)
+            failure = self._failure(trace, new, schedule)
             self._whole.failures.update({_subject(name, trace): failure for name in new})
         return super()._judge(trace, {}, schedule)
 

@@ -13,6 +13,7 @@ import pytest
 from quorate.lab.finder.clients import ClientRequest, watch_clients, without_ids, wrap
 from quorate.lab.finder.databases import why_not_copied
 from quorate.lab.prove.patching import when_imported
+from quorate.lab.prove.points import has_django
 
 # The attribute of a test's report that has its requests. xdist sends it to the controller.
 REQUESTS: Final = "quorate_requests"
@@ -107,6 +108,9 @@ class Watch(Numbering):
             return
         seen = SeenRequest(self.next_position(), request.method, without_ids(request.path))
         seen.follows_effect = self._has_effect
+        if has_django():
+            wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
+            seen.is_flushed = not any(block._from_testcase for one in wrappers for block in one.atomic_blocks)
         self._current = seen
         try:
             yield
@@ -134,9 +138,7 @@ class Watch(Numbering):
 
     def _watch_django(self, module: Any) -> None:
         def execute(real: Any, cursor: Any, sql: object, *args: object) -> Any:
-            if self._current is not None:
-                self._current.is_flushed |= not any(block._from_testcase for block in cursor.db.atomic_blocks)
-                self._on_statement(sql, cursor.db.vendor, is_in_quorate=hasattr(cursor.db, "_join"))
+            self._on_statement(sql, cursor.db.vendor, is_in_quorate=hasattr(cursor.db, "_join"))
             return real(cursor, sql, *args)
 
         wrap(module.CursorWrapper, "_execute", execute)
