@@ -163,4 +163,4 @@ def runaway_script(drill, leader):
         compare(restored, acknowledged)
         assert restored.nodes[1].status()["long_commands"] == []
     drill.until(lambda: drill.operate("cluster kill-command") and ending.done(), "end of the script")
-    assert "killed by user" in ending.result()
+    assert "killed by user" in ending.result(), ending.result()
