@@ -50,6 +50,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.streams.consumer import Consumer
     from quorate.services.streams.events import Event, GroupCounts, StoredEvent
     from quorate.services.streams.stream import Stream
+    from quorate.services.tickets.relay import TicketRelay as TicketRelay
     from quorate.services.values import Span, decode, encode, to_seconds
     from quorate.services.workflows import (
         AnyWorkflow,

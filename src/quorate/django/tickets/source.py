@@ -19,7 +19,7 @@ from quorate.django.handlers import watch_blocks
 from quorate.django.locations import Location, _is_testing, locate_project
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.kernel.errors import UsageError
-from quorate.services import running_loop, tickets
+from quorate.services import TicketRelay, running_loop, tickets
 
 _PROBE_S: Final = 1.0
 _TEST_WAIT_S: Final = 10.0
@@ -27,6 +27,8 @@ _TEST_WAIT_S: Final = 10.0
 
 class DjangoSource(tickets.TicketSource):
     """Its tickets go to the cluster of the project."""
+
+    relay_class = TicketRelay
 
     def __init__(self, alias: str, *, is_postgresql: bool) -> None:
         super().__init__()

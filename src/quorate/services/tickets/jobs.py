@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -18,9 +18,6 @@ from quorate.services.tickets.gate import SourceGate, TicketGates, gates_of
 from quorate.services.tickets.sources import SourceError, log, registry
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import decode
-
-if TYPE_CHECKING:
-    from quorate.services.queues.job import Job
 
 # A mark outlasts the key of its job by this time, because only an offer that finds the mark removes the key.
 _COMMITTED_KEEP_S: Final = 3_600
@@ -50,7 +47,7 @@ class ShiftTickets:
         self._encode_result = encode_result
         self._epoch = b""
 
-    async def admit(self, job: "Job[Any]", delivery: messages.Delivery) -> bool:
+    async def admit(self, job: Any, delivery: messages.Delivery) -> bool:
         """Return whether to run the handler. If not, the worker gives the job back."""
         gates = gates_of(self._queue.db)
         label = marks.read_label(delivery.traceparent)
@@ -93,7 +90,7 @@ class ShiftTickets:
 class JobTicket:
     """One run of a handler. Its job may have a ticket, or only get a receipt."""
 
-    def __init__(self, gates: TicketGates, queue: StoredQueue, job: "Job[Any]", ticket_id: str) -> None:
+    def __init__(self, gates: TicketGates, queue: StoredQueue, job: Any, ticket_id: str) -> None:
         self._gates = gates
         self._queue = queue
         self._job_id = job.id

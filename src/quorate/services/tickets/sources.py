@@ -6,16 +6,13 @@ import logging
 import secrets
 import threading
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from quorate.client import Database, Transaction, abandon, fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import per_process
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import NewTicket, encode_call
-
-if TYPE_CHECKING:
-    from quorate.services.tickets.relay import TicketRelay
 
 log = logging.getLogger("quorate.tickets")
 
@@ -45,6 +42,8 @@ class TicketSource(abc.ABC):
 
     # What its adapter finds it by.
     alias: Any
+    # `TicketRelay`. The adapter names it, because it imports all services, and they import this file.
+    relay_class: type[Any]
     # For messages.
     title: str
     adopt_command: str
@@ -54,7 +53,7 @@ class TicketSource(abc.ABC):
     def __init__(self) -> None:
         # By the number of forks: another thread may have held the lock of the parent.
         self._locks: dict[int, threading.Lock] = {}
-        self._relay: TicketRelay | None = None
+        self._relay: Any = None
 
     @abc.abstractmethod
     def cluster(self) -> tuple[Database, asyncio.AbstractEventLoop]:
@@ -97,8 +96,6 @@ class TicketSource(abc.ABC):
 
         `committed` are those among them that need not be read, because no savepoint can have undone them.
         """
-        from quorate.services.tickets.relay import TicketRelay  # it imports all services
-
         try:
             db, loop = self.cluster()
             with self._locks.setdefault(fork_count(), threading.Lock()):
@@ -107,7 +104,7 @@ class TicketSource(abc.ABC):
                     abandon(relay)
                     relay = None
                 if relay is None or relay.db is not db:
-                    relay = self._relay = TicketRelay(self, db, loop)
+                    relay = self._relay = self.relay_class(self, db, loop)
             relay.wake(ticket_ids, committed)
         except Exception as error:  # noqa: BLE001  (the caller has committed, and must not think otherwise)
             log.warning("the tickets of %s are left to the sweep of a worker: %s", self.title, error)

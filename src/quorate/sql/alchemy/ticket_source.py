@@ -12,7 +12,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services import tickets
+from quorate.services import TicketRelay, tickets
 from quorate.sql.alchemy.ticket_handlers import watch_handlers
 from quorate.sql.alchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
@@ -93,6 +93,7 @@ def use_tickets(engine: Any, cluster: App | SyncDatabase | Database) -> None:
 class EngineSource(tickets.TicketSource):
     """It also stands for the engines that `execution_options` derives."""
 
+    relay_class = TicketRelay
     adopt_command = "quorate tickets MODULE --adopt"
 
     def __init__(self, engine: Engine) -> None:
