@@ -79,6 +79,11 @@ def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None
     return call
 
 
+def has_django_block(function: Callable[..., object]) -> bool:
+    """Return whether Django's `atomic` or `quorate.django.exactly_once` is among the decorators of a function."""
+    return any(_blocks_of(one) or _module_of(one) == "quorate.django.handlers" for one in _layers_of(function))
+
+
 def modules_of(layers: list[Any]) -> list[str]:
     """Return the sorted modules of those layers that may do something after a block, such as release a lock."""
     modules = {_module_of(layer) for layer in layers if not _is_atomic_alone(layer)}

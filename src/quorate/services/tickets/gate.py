@@ -16,6 +16,7 @@ _WAKE_S: Final = 2.0
 # How often a process repeats one piece of work without counting the attempt. The handler itself may be the cause.
 _EXCUSE_COUNT_MAX: Final = 25
 _EXCUSED_KEY_COUNT_MAX: Final = 10_000
+_ATOMIC_STEP_COUNT_MAX: Final = 16
 
 
 class _SharedStatement:
@@ -81,6 +82,7 @@ class TicketGates:
         self._gates: dict[TicketSource, SourceGate] = {}
         self._found: dict[str, SourceGate] = {}
         self._excuse_counts: Counter[str] = Counter()
+        self.step_turns = asyncio.Semaphore(_ATOMIC_STEP_COUNT_MAX)
         self._problem = ""
         self._task: asyncio.Task[None] | None = None
 

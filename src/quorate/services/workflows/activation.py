@@ -63,7 +63,7 @@ class _Running:
     tx: Transaction
     contender: Contender
     pulse: Pulse
-    # False while it waits for its turn after a conflict.
+    # False while it waits for its turn, as after a conflict.
     has_begun: bool = False
     saved_progress: bytes | None = None
     is_cancelled: bool = False
@@ -583,9 +583,10 @@ class Activation:
                 running.pulse.inherited = conflicted.pulse.inherited
             elif call._attempt > 1:
                 running.pulse.inherited = await self._read(b"HGET", self._progress, call.path.encode())
-            running.has_begun = True
-            running.pulse.attempt.hang_key, running.pulse.attempt.held = self._hang_key(call), self._job.held
-            return await self._receipts.run_attempt(call, running.tx, running.pulse)
+            async with await self._receipts.turn_of(call):
+                running.has_begun = True
+                running.pulse.attempt.hang_key, running.pulse.attempt.held = self._hang_key(call), self._job.held
+                return await self._receipts.run_attempt(call, running.tx, running.pulse)
 
         task = asyncio.create_task(attempt(), name=f"step {call.name}", context=self._run.context_for(call))
         task.add_done_callback(lambda _: self._ended.put_nowait(call))

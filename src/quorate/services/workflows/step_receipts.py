@@ -1,13 +1,15 @@
 """Steps whose rows are in PostgreSQL; see `tickets/evidence.py`."""
 
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
 from quorate.client import Database, Held, Transaction
+from quorate.services.handler_calls import has_django_block
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import RunOwner
 from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fields
-from quorate.services.tickets.gate import gates_of
+from quorate.services.tickets.gate import gates_of, needs_sweeps
 from quorate.services.values import decode
 from quorate.services.workflows.history import STOPPED, Address, Event, RunInfo, to_data
 from quorate.services.workflows.interpreter import Interpreter
@@ -67,6 +69,19 @@ class StepReceipts:
         if self._evidence is None:
             return False
         return await self._evidence.has_receipt(_receipt_of(*self._origin_of(call.path)))
+
+    async def turn_of(self, call: Call[Any]) -> AbstractAsyncContextManager[None]:
+        """Return the block in which an attempt may run.
+
+        Django gives each thread a connection, and a process works on 100 runs of each workflow. Without a limit, a
+        backlog would take all connections of PostgreSQL from the site. Steps for named workers have their own limit.
+        """
+        run, _ = self._origin_of(call.path)
+        if self._evidence is None or run != self._info.address or not has_django_block(call.step.function):
+            return nullcontext()
+        if not await needs_sweeps(self._db):  # the project has not migrated
+            return nullcontext()
+        return self._evidence.gates.step_turns
 
     async def run_attempt(self, call: Call[Any], tx: Transaction, pulse: Pulse) -> Event:
         """Run the current attempt of a call, and return its outcome."""

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 
+import psycopg
 import pytest
 
 from tests.contract.test_django import wait_until
@@ -260,6 +261,24 @@ def test_a_rolling_deployment_and_its_rollback_double_no_task(make_rig, stack):
 
     assert rig.faults() == {}
     assert rig.sql("SELECT count(*) FROM effects WHERE kind = 'notify'") == [(41,)]
+
+
+@pytest.mark.soak
+def test_a_backlog_of_runs_leaves_connections_for_the_site(make_rig):
+    rig = make_rig("django", lease_s=60)
+    rig.order("backlog", 60)
+    sessions = "SELECT 1 FROM pg_stat_activity WHERE usename = 'shop'"
+    charges = f"{sessions} AND wait_event_type = 'Lock' AND query LIKE '%charge%'"
+    with psycopg.connect(rig.address()) as report:
+        report.execute("LOCK effects")
+        rig.start(["work"])
+        wait_until(lambda: all(rig.run_of(order).steps() for order in rig.orders()) and len(rig.sql(charges)) >= 16)
+        assert len(rig.sql(charges)) == 16
+    rig.pay()
+    rig.settle()
+
+    assert rig.faults() == {}
+    assert len(rig.sql(sessions)) < 60
 
 
 def restore_and_repair(rig):
