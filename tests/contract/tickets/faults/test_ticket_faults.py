@@ -281,6 +281,11 @@ def test_a_backlog_of_runs_leaves_connections_for_the_site(make_rig):
     assert len(rig.sql(sessions)) < 60
 
 
+def kill_producer(rig):
+    kill_at(rig, ["before offer"], [])
+    rig.pay()
+
+
 def restore_and_repair(rig):
     lose_commits(rig, restore)
     repair_runs(rig)
@@ -290,9 +295,9 @@ def restore_and_repair(rig):
 @pytest.mark.parametrize(
     ("bug", "scenario", "fault"),
     [
-        ("the sweep drops tickets", kill_after_commits, "lost"),
-        ("rows commit without a receipt", kill_after_commits, "doubled"),
-        ("a mark counts as a receipt", restore_and_repair, "lost"),
+        ("the sweep drops tickets", kill_producer, "lost"),
+        ("rows commit before their receipt", kill_after_commits, "doubled"),
+        ("a job that is offered again keeps its key", restore_and_repair, "lost"),
         ("a job does not need its ticket", restore_and_repair, "phantom"),
         ("a run does not check its commits", restore_and_repair, "phantom"),
     ],

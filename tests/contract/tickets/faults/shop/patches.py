@@ -15,10 +15,22 @@ def answering(value):
     return method
 
 
+def commit_jobs_alone(duty, rows, result, correct=Duty._commit_with_receipt):
+    if duty.ticket_source:
+        rows.commit()
+    else:
+        correct(duty, rows, result)
+
+
+DROP_JOBS = "WITH dropped AS (DELETE FROM quorate_tickets WHERE line = '' AND due_at <= now()) "
 BUGS = {
-    "the sweep drops tickets": (statements, "TAKE_DUE", statements.DELETE_DUE.partition("RETURNING")[0]),
-    "rows commit without a receipt": (Duty, "_insert_receipt", lambda *_: True),
-    "a mark counts as a receipt": (Offer, "_without_receipts", answering([])),
+    "the sweep drops tickets": (
+        statements,
+        "TAKE_DUE",
+        DROP_JOBS + statements.TAKE_DUE.replace("%s", "%s AND line > ''"),
+    ),
+    "rows commit before their receipt": (Duty, "_commit_with_receipt", commit_jobs_alone),
+    "a job that is offered again keeps its key": (Offer, "_forget_jobs", answering(None)),
     "a job does not need its ticket": (JobTicket, "check", answering(value=True)),
     "a run does not check its commits": (RunEvidence, "check", answering({})),
 }
@@ -41,6 +53,7 @@ def followed_by(method, place):
 
 def add_places():
     relay._EXIT_S = 0  # what a producer has not offered at its end is left to the sweep
+    relay._POLL_COUNT_MAX = 10**6  # the role `offer` also waits on a slow machine
     wake = TicketSource.wake
     make = Offer.make
 
