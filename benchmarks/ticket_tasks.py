@@ -19,7 +19,7 @@ from quorate.services.tickets.statements import GRACE_S
 _TICKETS = "with tickets"
 _PLAIN = "without"
 _PEERS = ("Celery", "Procrastinate")
-_TASK_COUNT = 1_000
+_TASK_COUNT = 600
 _RATES = {
     "empty tasks per s, 1 in each commit": ("empty", _TASK_COUNT, 1, 0),
     "atomic tasks with a row per s, 50 in each commit": ("row", _TASK_COUNT, 50, 0),
