@@ -33,8 +33,10 @@ def close_idle_connections() -> None:
 
 def why_not_copied(dialect: Any, name: str | None) -> str:
     """Return why the search cannot have a copy of the database of an engine, or ""."""
+    if dialect.driver.startswith("quorate"):
+        return "the search cannot give SQLAlchemy a separate database in Quorate; write a test with `race`"
     if dialect.driver not in _DRIVERS or dialect.is_async:
-        return "the search follows only synchronous engines, with psycopg or psycopg2"
+        return f"the search needs a synchronous engine with psycopg or psycopg2, got {dialect.name}+{dialect.driver}"
     if "test" not in (name or "").lower():
         return f"the search copies only a database with 'test' in its name, got {name!r}"
     return ""

@@ -12,6 +12,7 @@ from quorate.lab.prove.card import Card
 from quorate.lab.prove.cures import crash_cure, find_race
 from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.interleaving import Plan, Trace
+from quorate.lab.prove.points import Point
 from quorate.lab.prove.requests import Request, _Proof, prove_requests
 from quorate.lab.prove.source import Scenario
 from quorate.sim import Unsimulated
@@ -118,10 +119,15 @@ class _Survey(_Proof):
             points = [pair.first.point, pair.second.point] if pair else []
         else:
             victim = next(one.actor for one in trace.events if one.remark == "crash")
-            card._remarks.append(("cure", crash_cure(self._calm.events, victim, has_retry=False)))
-            points = [one for one in self._calm.points if one.committed]
+            events = [one for one in self._calm.events if not self._is_ignored_commit(one.point)]
+            card._remarks.append(("cure", crash_cure(events, victim, has_retry=False)))
+            points = [one.point for one in events if one.point.committed]
         self._card = whole
         return Failure(card, tuple(dict.fromkeys(f"{one.line} {sorted(one.subjects)}" for one in points)))
+
+    def _is_ignored_commit(self, point: Point) -> bool:
+        tables = [one[1] for one in point.committed if isinstance(one, tuple)]
+        return bool(tables) and all(map(self._comparison.is_ignored, tables))
 
 
 def _subject(name: str, trace: Trace) -> str:

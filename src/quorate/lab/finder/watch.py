@@ -138,7 +138,10 @@ class Watch(Numbering):
 
     def _watch_django(self, module: Any) -> None:
         def execute(real: Any, cursor: Any, sql: object, *args: object) -> Any:
-            self._on_statement(sql, cursor.db.vendor, is_in_quorate=hasattr(cursor.db, "_join"))
+            obstacle = ""
+            if cursor.db.vendor != "postgresql" and not hasattr(cursor.db, "_join"):
+                obstacle = f"the test uses {cursor.db.vendor}; run the suite on PostgreSQL or on Quorate"
+            self._on_statement(sql, obstacle)
             return real(cursor, sql, *args)
 
         wrap(module.CursorWrapper, "_execute", execute)
@@ -146,19 +149,14 @@ class Watch(Numbering):
 
     def _watch_sqlalchemy(self, sqlalchemy: Any) -> None:
         def execute(connection: Any, _cursor: object, sql: str, *_: object) -> None:
-            engine = connection.engine
-            self._on_statement(sql, engine.name, is_in_quorate=engine.driver.startswith("quorate"))
-            if self._current is not None and engine.name == "postgresql" and not engine.driver.startswith("quorate"):
-                self._current.obstacle = self._current.obstacle or why_not_copied(engine.dialect, engine.url.database)
+            self._on_statement(sql, why_not_copied(connection.dialect, connection.engine.url.database))
 
         sqlalchemy.event.listen(sqlalchemy.engine.Engine, "before_cursor_execute", execute)
 
-    def _on_statement(self, sql: object, vendor: str, *, is_in_quorate: bool) -> None:
-        if (seen := self._current) is None:
-            return
-        seen.writes.update(_WRITE.findall(str(sql)))
-        if vendor != "postgresql" and not is_in_quorate:
-            seen.obstacle = f"the test uses {vendor}; run the suite on PostgreSQL or on Quorate"
+    def _on_statement(self, sql: object, obstacle: str) -> None:
+        if (seen := self._current) is not None:
+            seen.writes.update(_WRITE.findall(str(sql)))
+            seen.obstacle = seen.obstacle or obstacle
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
