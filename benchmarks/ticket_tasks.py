@@ -24,7 +24,10 @@ _RATES = {
     "empty tasks per s, 1 in each commit": ("empty", _TASK_COUNT, 1, 0),
     "atomic tasks with a row per s, 50 in each commit": ("row", _TASK_COUNT, 50, 0),
 }
-_COST = ("row", _TASK_COUNT, 1, 0)
+_COSTS = {
+    "ms of processor time for a row, an atomic task and its row": ("row", _TASK_COUNT, 1, 0),
+    "the same with 40 ms between commits": ("row", 200, 1, 0.04),
+}
 # After this time, the sweep has removed the last ticket.
 _SWEPT_S = GRACE_S + 1.5
 
@@ -36,14 +39,16 @@ async def _rate(project: _Project, case: tuple[str, int, int, float], *, has_tic
     return rate
 
 
-async def _cost_ms(project: _Project, servers_cpu_s: Callable[[], float], idle_share: float) -> float:
+async def _cost_ms(
+    project: _Project, case: tuple[str, int, int, float], servers_cpu_s: Callable[[], float], idle_share: float
+) -> float:
     """Return the processor time of a task in all processes, with its sweep, but without that of idle servers."""
     began = time.monotonic()
     before_s = project.cpu_s() + servers_cpu_s()
-    await project.measure(_COST)
+    await project.measure(case)
     await asyncio.sleep(_SWEPT_S)
     spent_s = project.cpu_s() + servers_cpu_s() - before_s
-    return 1000 * (spent_s - idle_share * (time.monotonic() - began)) / _TASK_COUNT
+    return 1000 * (spent_s - idle_share * (time.monotonic() - began)) / case[1]
 
 
 def _row(title: str, rounds: list[dict[str, float]], digit_count: int) -> str:
@@ -77,11 +82,12 @@ async def compare_tickets(
         await projects[_TICKETS].start(sys.executable, "quorate", database, f"{url}/tickets")
         show(f"| rows in PostgreSQL | {' | '.join((_TICKETS, _PLAIN, *_PEERS))} | ratio |\n|---|{'--:|' * 5}")
         pair = {**projects, _PLAIN: plain}
-        costs = [
-            {name: await _cost_ms(one, servers_cpu_s, idle_share) for name, one in pair.items()}
-            for _ in range(round_count)
-        ]
-        show(_row("ms of processor time for a row, an atomic task and its row", costs, 2))
+        for title, case in _COSTS.items():
+            costs = [
+                {name: await _cost_ms(one, case, servers_cpu_s, idle_share) for name, one in pair.items()}
+                for _ in range(round_count)
+            ]
+            show(_row(title, costs, 2))
         if peers is not None:
             broker = f"redis://{(await start_cluster('redis', stack, node_count=1)).door(NodeId(1))}"
             for name in _PEERS:
