@@ -27,7 +27,7 @@ from quorate.services.tickets.visits import TicketVisit
 _SWEEP_S: Final = 1.0
 _PRUNE_S: Final = 10.0
 # After an offer, the commits of this time share the next one.
-_LINGER_S: Final = 0.02
+_LINGER_S: Final = 0.06
 # It ends, and disconnects, this long after the last call of `wake`.
 _IDLE_S: Final = 30.0
 _EXIT_S: Final = 1.0
