@@ -1,7 +1,6 @@
 """Numbers the requests of each test, and notes which tables they write."""
 
 import contextlib
-import re
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
@@ -14,15 +13,13 @@ from quorate.lab.finder.clients import ClientRequest, watch_clients, without_ids
 from quorate.lab.finder.databases import why_not_copied
 from quorate.lab.prove.patching import when_imported
 from quorate.lab.prove.points import has_django
+from quorate.lab.prove.statements import first_change
+from quorate.sqlcore import POSTGRESQL, Tokens
 
 # The attribute of a test's report that has its requests. xdist sends it to the controller.
 REQUESTS: Final = "quorate_requests"
 _READING_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 _EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
-# This only ranks the requests, so a match inside a literal does no harm.
-_WRITE: Final = re.compile(
-    r"\b(?:(?:INSERT(?: OR \w+)?|MERGE)\s+INTO|DELETE\s+FROM|(?<!FOR )UPDATE)\s+[^\s(]+", re.IGNORECASE
-)
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -155,7 +152,9 @@ class Watch(Numbering):
 
     def _on_statement(self, sql: object, obstacle: str) -> None:
         if (seen := self._current) is not None:
-            seen.writes.update(_WRITE.findall(str(sql)))
+            verb, table = first_change(Tokens(str(sql), POSTGRESQL))
+            if verb:
+                seen.writes.add(f"{verb} {table}")
             seen.obstacle = seen.obstacle or obstacle
 
     @pytest.hookimpl(wrapper=True)

@@ -52,7 +52,7 @@ def _has_shared_state(tokens: Tokens) -> bool:
     return any(name in _SEQUENCE_CALLS or "advisory_" in name for name in calls)
 
 
-def _first_change(tokens: Tokens) -> tuple[str, str]:
+def first_change(tokens: Tokens) -> tuple[str, str]:
     """Return the verb and the table of the first write in a text, or empty names."""
     for place, word in enumerate(tokens.words):
         if word in _ROW_VERBS and tokens[place - 1] not in ("for", "key", "on") and tokens[place + 1] != "(":
@@ -92,7 +92,7 @@ class Reading:
         """Read a statement with the values of its parameters."""
         tokens = Tokens(sql, rules)
         verb = next((word for word in tokens.words if word != "("), "")
-        change, target = _first_change(tokens)
+        change, target = first_change(tokens)
         is_locking = any(
             tokens.has(at, one) for at, word in enumerate(tokens.words) if word == "for" for one in _LOCKING
         )
