@@ -18,6 +18,7 @@ IMPORTED_BY_MODULE = (
     *(
         "client.identity",
         "client.lock_cycles",
+        "client.store_time",
         "client.transaction",
         "kernel.deprecation",
         "kernel.errors",

@@ -20,7 +20,6 @@ from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, t
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
-from quorate.client.store_time import store_time_ms
 from quorate.client.tracing import is_tracing, program_span, to_span_context
 from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
@@ -92,7 +91,6 @@ __all__ = [
     "program_span",
     "set_enclosing_blocks",
     "signatures",
-    "store_time_ms",
     "to_bytes",
     "to_span_context",
     "to_time",

@@ -3,7 +3,7 @@
 calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
 sources, binding            a database with tickets, as an adapter presents it, and the cluster that it belongs to
 relay, visits, offers       from the table to the cluster
-    links, pruning              our own connections; the removal of receipts and marks
+links, pruning              our own connections; the removal of receipts and marks
 gate, jobs, evidence        what a worker checks before a job or a step
 duties                      the transaction of a handler
 """

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Transaction, store_time_ms
+from quorate.client import Transaction
+from quorate.client.store_time import store_time_ms
 from quorate.common.keys import prefix_end
 from quorate.kernel.errors import Denied, DiskFull
 from quorate.services.workflows.history import RunInfo, Status

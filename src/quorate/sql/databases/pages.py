@@ -5,7 +5,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
-from quorate.client import Database, store_time_ms
+from quorate.client import Database
+from quorate.client.store_time import store_time_ms
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.databases.keys import Keys, repeated
 from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
