@@ -164,3 +164,25 @@ def runaway_script(drill, leader):
         assert restored.nodes[1].status()["long_commands"] == []
     drill.until(lambda: drill.operate("cluster kill-command") and ending.done(), "end of the script")
     assert "killed by user" in ending.result(), ending.result()
+
+
+def long_script(drill, _leader):
+    """Writes that wait for a long script are logged twice. A restore applies each once, and the script too."""
+    script = "for _ = 1, 100000 do redis.call('INCR', KEYS[1]) end"
+    clients = [redis.Redis.from_url(f"redis://{node.redis}", socket_timeout=600) for node in drill.nodes]
+    pair_count = 0
+    with ThreadPoolExecutor() as pool:
+        ending = pool.submit(clients[0].eval, script, 1, "cache:reserved")
+        while not ending.done():
+            client = clients[pair_count % len(clients)]
+            client.pipeline(transaction=False).incr("cache:reserved").incr("cache:free").execute()
+            pair_count += 1
+        ending.result()
+    for client in clients:
+        client.close()
+    drill.wait_for_archive()
+    with drill.restored(drill.repository) as restored:
+        for cluster in (drill.cluster, restored):
+            with quorate.sync.connect(cluster.url, timeout=60) as db:
+                counts = db.execute("MGET", "cache:reserved", "cache:free")
+                assert list(map(int, counts)) == [100_000 + pair_count, pair_count]

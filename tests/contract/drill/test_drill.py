@@ -37,6 +37,7 @@ WITH_DIRECTORY = (
     node_accidents.old_snapshot,
     node_accidents.flood_of_pipelines,
     node_accidents.runaway_script,
+    node_accidents.long_script,
 )
 WITH_S3 = (
     *WITH_ANY_STORAGE,
