@@ -211,3 +211,14 @@ def test_an_interrupted_proof_puts_its_rows_back(url, sql, case):
         proof.communicate(timeout=60)  # the pipe ends with the last process of the proof
 
     assert sql("TABLE account").fetchall() == [(1, 0), (2, 0)]
+
+
+def test_fixtures_with_ids_above_their_sequence_are_not_exchanged(url, sql):
+    sql("DELETE FROM account; INSERT INTO account VALUES (7, 0), (8, 1)")
+
+    def pass_on():
+        with psycopg.connect(url, autocommit=True) as connection:
+            [rich] = connection.execute("SELECT id FROM account WHERE balance = 1").fetchone()
+            connection.execute("UPDATE account SET balance = CAST(id <> %s AS int)", [rich])
+
+    assert race(pass_on, pass_on).verdict == "refuted"

@@ -15,7 +15,7 @@ import decimal
 import importlib
 import json
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
@@ -99,6 +99,8 @@ class KeptRows:
         # The content that the test has made, and that after the setup of the proof.
         self._original = self._read(self._readable)
         self._start = self._original
+        # By their sequence, as text. A fixture may choose an id that the sequence has not reached.
+        self._fixture_ids: defaultdict[Relation, set[str]] = defaultdict(set)
         self._shifts: dict[Relation, int] = {}
         self._checked: set[Relation] = set()
         # What this run may have changed, and its backends.
@@ -242,6 +244,10 @@ class KeptRows:
         self._start = _Content(self._original.rows | changed.rows, self._original.sequences | changed.sequences)
         self._touched_by_setup = self._touched
         self._touched = set()
+        self._fixture_ids.clear()
+        for table, texts in self._start.rows.items():
+            for column, sequence in table.sequences.items():
+                self._fixture_ids[sequence].update(str(values[column]) for values in self._values(table, texts))
         return [row for table, texts in self._start.rows.items() for row in self._records(table, texts)]
 
     def first_rows(self) -> dict[str, list[dict[str, Any]]]:
@@ -267,11 +273,17 @@ class KeptRows:
         if not texts or table.name.startswith("quorate_"):  # tickets show by the work that they cause
             return []
         ids = {}
+        taken = {}
         for column in table.types:
             if (sequence := _sequence_of(table, column)) and sequence in self._start.sequences:
                 value, is_called = self._start.sequences[sequence]
                 ids[column] = (sequence.name.removesuffix("_id_seq"), value if is_called else value - 1)
-        return [row_record(table.subject, values, ids) for values in self._values(table, texts)]
+                taken[column] = self._fixture_ids[sequence]
+        records = []
+        for values in self._values(table, texts):
+            unknown = {column: one for column, one in ids.items() if str(values[column]) not in taken[column]}
+            records.append(row_record(table.subject, values, unknown))
+        return records
 
     def _values(self, table: Relation, texts: list[str]) -> list[dict[str, Any]]:
         if not texts:
