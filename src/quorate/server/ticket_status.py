@@ -27,6 +27,6 @@ def describe_tickets(node: Node, info: NodeInfo) -> None:
     if reports:
         oldest = min(reports, key=lambda one: one.made_ms)
         age_ms = max(0, node.env.clock.wall_ns() // 1_000_000 - oldest.made_ms)
-        reason = "its database is not adopted" if oldest.is_refused else "`quorate tickets` shows why"
+        reason = "its database is not adopted" if oldest.is_refused else "`quorate cluster tickets` shows why"
         info.tickets = [f"the oldest ticket in PostgreSQL, {oldest.id}, has waited for {age_ms // 1000:,} s; {reason}"]
     info.counters["oldest_ticket_ms"] = age_ms

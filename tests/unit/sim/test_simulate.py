@@ -175,7 +175,7 @@ def test_all_options_have_our_prefix() -> None:
 
     pytest_addoption(Parser())  # type: ignore[arg-type]
     assert "--sim-seed" in names
-    assert [name for name in names if not name.startswith("--sim-")] == []
+    assert [name for name in names if not name.startswith(("--sim-", "--races-"))] == ["--find-races"]
 
 
 def test_arguments_and_fixtures_come_along(tmp_path: Path) -> None:

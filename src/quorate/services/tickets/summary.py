@@ -1,4 +1,4 @@
-"""What `quorate tickets` and `manage.py quorate_tickets` do."""
+"""What `quorate cluster tickets` and `manage.py quorate_tickets` do."""
 
 import asyncio
 from collections.abc import Callable

@@ -94,7 +94,7 @@ class EngineSource(tickets.TicketSource):
     """It also stands for the engines that `execution_options` derives."""
 
     relay_class = TicketRelay
-    adopt_command = "quorate tickets MODULE --adopt"
+    adopt_command = "quorate cluster tickets MODULE --adopt"
 
     def __init__(self, engine: Engine) -> None:
         super().__init__()
