@@ -131,6 +131,17 @@ def tasks(
 
 
 @app.command()
+def races(
+    peers: Annotated[Path | None, typer.Option(help="A Python with Django, frontrun, sqlglot and psycopg2.")] = None,
+) -> None:
+    """Compare the race finder with frontrun on PostgreSQL: bugs found, false alarms and orders per second."""
+    from benchmarks.races import compare_races
+    from quorate.runtime import run
+
+    run(compare_races(peers and peers.absolute(), typer.echo))
+
+
+@app.command()
 def queues(
     rounds: int = 5,
     celery: Annotated[Path | None, typer.Option(help="A Python with celery[redis], to compare with Celery.")] = None,
