@@ -148,3 +148,13 @@ def test_a_project_on_our_tables_works_without_the_migration(site):
             while not sql("SELECT text FROM notes"):
                 time.sleep(0.1)""")
         assert "quorate.tickets" not in worker.text()
+
+
+@pytest.mark.soak
+def test_tickets_are_counted_while_the_cluster_is_down(site):
+    site.shell(f"{MIGRATE}write.enqueue('a')\nwrite.enqueue('b')")
+
+    output = site.run("quorate_tickets", status=1)
+
+    assert "tickets in DATABASES['default']: 2\n2 new, the oldest made" in output
+    assert "no node answers" in output
