@@ -1,5 +1,6 @@
 """The backend for Django's tasks framework, on Quorate's queues."""
 
 from quorate.django.tasks.backend import QuorateBackend
+from quorate.django.tasks.immediate import ImmediateBackend
 
-__all__ = ["QuorateBackend"]
+__all__ = ["ImmediateBackend", "QuorateBackend"]

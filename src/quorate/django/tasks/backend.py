@@ -64,6 +64,23 @@ def _open_transactions() -> list[Any]:
     return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
 
 
+def new_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    """Return a task with its arguments and a new id. Raise if a worker could not receive them."""
+    find_task(task.module_path)
+    exact: dict[str, str] = {}
+    return Call(
+        id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
+        path=task.module_path,
+        args=[to_plain(task, str(at), value, exact) for at, value in enumerate(args)],
+        kwargs={word: to_plain(task, f"={word}", value, exact) for word, value in kwargs.items()},
+        exact=exact,
+        queue_name=task.queue_name,
+        priority=int(task.priority),
+        run_after=task.run_after and task.run_after.timestamp(),
+        enqueued_at=time.time(),
+    )
+
+
 class QuorateBackend(BaseTaskBackend):
     """Puts each task as a job into the queue NAME:QUEUE, where NAME is that of the database."""
 
@@ -119,19 +136,7 @@ class QuorateBackend(BaseTaskBackend):
     def _call_of(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """Return the payload of a new job."""
         self.validate_task(task)
-        find_task(task.module_path)
-        exact: dict[str, str] = {}
-        return Call(
-            id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
-            path=task.module_path,
-            args=[to_plain(task, str(at), value, exact) for at, value in enumerate(args)],
-            kwargs={word: to_plain(task, f"={word}", value, exact) for word, value in kwargs.items()},
-            exact=exact,
-            queue_name=task.queue_name,
-            priority=int(task.priority),
-            run_after=task.run_after and task.run_after.timestamp(),
-            enqueued_at=time.time(),
-        )
+        return new_call(task, args, kwargs)
 
     def _put(self, call: Call, progress: Progress) -> None:
         location = self.location
