@@ -9,6 +9,7 @@ from collections import Counter
 from http.cookies import SimpleCookie
 from types import SimpleNamespace
 
+import flask
 import pytest
 from django.core import signing
 
@@ -118,3 +119,27 @@ def test_only_a_changed_cookie_counts():
         )
 
     assert response("") == response("a=1") != response("a=2")
+
+
+def test_the_session_cookie_of_flask_counts_if_its_content_changes(monkeypatch):
+    app = flask.Flask(__name__)
+    app.secret_key = "secret"
+
+    @app.get("/<int:credit>")
+    def grant(credit):
+        flask.session["credit"] = credit
+        return "done"
+
+    client = app.test_client()
+
+    def credit_in_cookie(credit, second):
+        monkeypatch.setattr("itsdangerous.TimestampSigner.get_timestamp", lambda _: 1_900_000_000 + second)
+        return dict(Record.of("result", client.get(f"/{credit}")).fields).get(".cookies.session.credit")
+
+    assert [credit_in_cookie(credit, second) for second, credit in enumerate([5, 5, 7])] == ["5", None, "7"]
+
+
+def test_a_pickle_in_a_bytea_is_compared_by_its_content():
+    content = {"items": 2, "seen": BEGINNING}
+    assert Record.of("t", {"v": rf"\x{pickle.dumps(content).hex()}"}) == Record.of("t", {"v": content})
+    assert Record.of("t", r"\x8004ff") != Record.of("t", r"\x8004fe")

@@ -23,6 +23,8 @@ _SIGNED: Final = (
 _PICKLE_STARTS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")
 # The same in base64, as Django's database cache writes them.
 _PICKLE_TEXT_STARTS: Final = ("gASV", "gAWV")
+# The same as PostgreSQL prints a `bytea`.
+_PICKLE_HEX_STARTS: Final = tuple(rf"\x{start.hex()}" for start in _PICKLE_STARTS)
 
 
 def decoded(value: str | bytes) -> Any:
@@ -32,6 +34,8 @@ def decoded(value: str | bytes) -> Any:
             return pickle.loads(value)
         if isinstance(value, str) and value.startswith(_PICKLE_TEXT_STARTS):
             return pickle.loads(base64.b64decode(value))
+        if isinstance(value, str) and value.startswith(_PICKLE_HEX_STARTS):
+            return pickle.loads(bytes.fromhex(value[2:]))
     try:
         text = value if isinstance(value, str) else value.decode()
     except UnicodeDecodeError:

@@ -116,11 +116,8 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
             else b""
         )
         parts = {"status": value.status_code, "location": getattr(value, "headers", {}).get("Location"), "body": body}
-        if isinstance(cookies := getattr(value, "cookies", None), SimpleCookie):
-            sent = getattr(getattr(value, "wsgi_request", None), "COOKIES", {})
-            # To set a cookie again changes nothing for the browser.
-            if changed := {name: one.value for name, one in cookies.items() if one.value != sent.get(name)}:
-                parts["cookies"] = changed
+        if changed := _changed_cookies(value):
+            parts["cookies"] = changed
         return parts
     names = (
         getattr(value, "__struct_fields__", None)
@@ -128,6 +125,19 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
         or getattr(value, "__dict__", ())
     )
     return {name: getattr(value, name) for name in sorted(names or ()) if not name.startswith("_")}
+
+
+def _changed_cookies(response: Any) -> dict[str, str]:
+    """Read a response of Django or Flask. To set a cookie again changes nothing for the browser."""
+    if isinstance(cookies := getattr(response, "cookies", None), SimpleCookie):
+        sent = getattr(getattr(response, "wsgi_request", None), "COOKIES", {})
+        return {name: one.value for name, one in cookies.items() if one.value != sent.get(name)}
+    if not hasattr(response, "get_wsgi_headers"):
+        return {}
+    cookies = SimpleCookie("; ".join(line.partition(";")[0] for line in response.headers.getlist("Set-Cookie")))
+    sent = getattr(getattr(response, "request", None), "cookies", {})
+    # Flask signs a permanent session again for each response.
+    return {name: one.value for name, one in cookies.items() if decoded(one.value) != decoded(sent.get(name, ""))}
 
 
 def system_records(name: str, system: object) -> Iterator[Record]:
