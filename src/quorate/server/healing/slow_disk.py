@@ -3,7 +3,7 @@
 import logging
 from typing import Final
 
-from quorate.kernel import milliseconds, seconds
+from quorate.kernel import Duration, milliseconds, seconds
 from quorate.server.part import PartContext
 
 log = logging.getLogger("quorate.healing")
@@ -14,6 +14,8 @@ _SLOW_SPAN: Final = seconds(2)
 _HANG_LOOK_COUNT: Final = 8
 """Counted in looks of 200 ms and not by the clock, so that a pause of the process does not count as a hang."""
 _RECOVERY_SPAN: Final = seconds(10)
+# The end of a sync reaches its caller after up to this many turns, so a busy node sees every sync as slow.
+_LATE_TURN_COUNT: Final = 3
 
 
 class SlowDisk:
@@ -25,11 +27,23 @@ class SlowDisk:
         self._slow_count = self._slow_ns = self._waiting_look_count = 0
         self._slow_until: int = context.env.clock.now()
         self._record, context.wal.on_synced = context.wal.on_synced, self._on_synced
+        self._longest_turn_ns = 0
+        self._record_turn = context.turn.on_ended
+        context.turn.on_ended = self._on_turn
+
+    def _on_turn(self, span: Duration) -> None:
+        self._record_turn(span)
+        self._longest_turn_ns = max(self._longest_turn_ns, span)
 
     def _on_synced(self, span_ns: int) -> None:
         self._record(span_ns)
         self._waiting_look_count = 0
-        if 0 < milliseconds(self._context.config.timing.slow_sync_ms) < span_ns:
+        late_ns = _LATE_TURN_COUNT * self._longest_turn_ns
+        self._longest_turn_ns = 0
+        limit_ns = milliseconds(self._context.config.timing.slow_sync_ms)
+        if 0 < limit_ns < span_ns:
+            if span_ns - late_ns <= limit_ns:
+                return  # it says nothing about the disk
             self._slow_count, self._slow_ns = self._slow_count + 1, self._slow_ns + span_ns
             if self._slow_count >= _SYNC_COUNT_MIN and self._slow_ns >= _SLOW_SPAN:
                 self._slow_until = self._context.env.clock.now() + _RECOVERY_SPAN
