@@ -25,4 +25,16 @@ def test_a_lost_key_of_a_session_names_the_lines_of_its_package(keys, redis_url,
     assert "key ann race visits/store.py:3 (request 1): GET ann visits/store.py:4" in " ".join(card.summary().split())
     card = race(partial(remember, "ann", "tea"), partial(remember, "bob", "milk"), redis=redis_url, runs=3)
     assert card.verdict == "held"
-    assert "left out" not in str(card)
+    [left_out] = card._left_out  # its times and tokens are compared
+    assert "a key expires" in left_out
+
+
+@pytest.mark.parametrize("life_s", [None, 60])
+def test_an_expiry_that_was_not_tried_is_left_out(keys, redis_url, life_s):
+    def count():
+        keys.set("attempts", 0, nx=True, ex=life_s)
+        keys.incr("attempts")
+
+    card = race(count, count, redis=redis_url)
+    assert card.verdict == "held"
+    assert ("a key expires" in str(card)) == (life_s is not None)

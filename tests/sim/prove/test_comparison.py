@@ -10,6 +10,7 @@ from http.cookies import SimpleCookie
 from types import SimpleNamespace
 
 import flask
+import httpx
 import pytest
 from django.core import signing
 
@@ -143,3 +144,11 @@ def test_a_pickle_in_a_bytea_is_compared_by_its_content():
     content = {"items": 2, "seen": BEGINNING}
     assert Record.of("t", {"v": rf"\x{pickle.dumps(content).hex()}"}) == Record.of("t", {"v": content})
     assert Record.of("t", r"\x8004ff") != Record.of("t", r"\x8004fe")
+
+
+def test_a_changed_cookie_of_httpx_counts():
+    def record(cookie, **options):
+        return Record.of("result", httpx.Response(200, headers={"Set-Cookie": cookie}, **options))
+
+    request = httpx.Request("GET", "http://shop.test", headers={"Cookie": "a=1"})
+    assert record("") == record("a=1", request=request) != record("a=2", request=request) == record("a=2; Path=/")

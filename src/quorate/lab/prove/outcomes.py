@@ -128,14 +128,18 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
 
 
 def _changed_cookies(response: Any) -> dict[str, str]:
-    """Read a response of Django or Flask. To set a cookie again changes nothing for the browser."""
-    if isinstance(cookies := getattr(response, "cookies", None), SimpleCookie):
+    """Read a response of Django, Flask, Starlette or httpx. To set a cookie again changes nothing for the browser."""
+    if isinstance(cookies := getattr(response, "__dict__", {}).get("cookies"), SimpleCookie):
         sent = getattr(getattr(response, "wsgi_request", None), "COOKIES", {})
         return {name: one.value for name, one in cookies.items() if one.value != sent.get(name)}
-    if not hasattr(response, "get_wsgi_headers"):
+    headers = getattr(response, "headers", None)
+    all_values = getattr(headers, "getlist", None) or getattr(headers, "get_list", None)
+    if all_values is None or not isinstance(lines := all_values("Set-Cookie"), list):
         return {}
-    cookies = SimpleCookie("; ".join(line.partition(";")[0] for line in response.headers.getlist("Set-Cookie")))
-    sent = getattr(getattr(response, "request", None), "cookies", {})
+    cookies = SimpleCookie("; ".join(line.partition(";")[0] for line in lines))
+    sent = {}
+    with contextlib.suppress(AttributeError, RuntimeError):  # the response does not know its request
+        sent = {name: one.value for name, one in SimpleCookie(response.request.headers.get("Cookie", "")).items()}
     # Flask signs a permanent session again for each response.
     return {name: one.value for name, one in cookies.items() if decoded(one.value) != decoded(sent.get(name, ""))}
 

@@ -350,7 +350,10 @@ class _Proof:
         for point in trace.points:
             if point.kind == "call" and point.text.startswith(_EXPIRY_READS):
                 self._left_out.add(f"the time to live that {point.line} reads; only whether a key expires is compared")
-        for kind, _, name in (record.subject.partition(" ") for record in trace.outcome - self._stage.before):
+        changed = trace.outcome - self._stage.before
+        if any((".expires", "True") in one.fields and not self._comparison.is_ignored(one.subject) for one in changed):
+            self._left_out.add("orders in which a key expires between two commands, unless a request sleeps that long")
+        for kind, _, name in (record.subject.partition(" ") for record in changed):
             if kind in _COUNTED_ONLY and name and not self._comparison.is_ignored(f"{kind} {name}"):
                 self._left_out.add(f"{_COUNTED_ONLY[kind]} {name}")
         self._has_effect |= (
