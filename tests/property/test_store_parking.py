@@ -6,8 +6,9 @@ import random
 
 import pytest
 
-from quorate.common.deferrals import RESERVED, Deferred, Reason
+from quorate.common.deferrals import Deferred, Reason
 from quorate.common.limits import PageLimits
+from quorate.common.reply import RESERVED
 from quorate.kernel import LogIndex, RequestKey
 from quorate.store import NEEDS_LOG, NIL_ARRAY, OK, Command, Hold, KeyValueStore, Limits, MemoryBase, transaction
 from quorate.store.parking import records

@@ -132,7 +132,7 @@ def test_names_need_the_password(seen, path):
 
 @pytest.mark.parametrize("file", ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/runbook.md"])
 def test_only_real_metrics_are_named(seen, file):
-    named = set(re.findall(r"(?<!:)quorate_(\w+)", (ROOT / file).read_text()))
+    named = set(re.findall(r"(?<!:)(?<!manage.py )quorate_(\w+)", (ROOT / file).read_text()))
     assert named - {key[0] for key in samples(seen["loaded"])} - HELP.keys() == set()
 
 

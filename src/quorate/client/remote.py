@@ -21,17 +21,15 @@ from quorate.client.binding import Binding, abandon
 from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.identity import ClusterIdentity, cluster_id_in
-from quorate.client.late_renewals import LateRenewals
 from quorate.client.obstacles import Obstacles, WrongSettings
 from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
 from quorate.common import limits as store_limits
-from quorate.common.deferrals import RESERVED
 from quorate.common.key_positions import routing_keys
 from quorate.common.options import WRAPPERS, unwrap
-from quorate.common.reply import ReplyError
+from quorate.common.reply import RESERVED, ReplyError
 from quorate.common.slots import place_of
 from quorate.env import Address, Env, restarted
 from quorate.kernel import Duration, Instant, seconds
@@ -162,7 +160,7 @@ class RemoteExecutor:
         self._slots = asyncio.Semaphore(SESSION_COUNT_MAX)
         # Renewals of leases must not wait behind thousands of other writes.
         self._tenure_slots = asyncio.Semaphore(SESSION_COUNT_MAX)
-        self._late_renewals = LateRenewals(lambda args: self.ask_node(self._address or self._addresses[0], args))
+        self._renew_late: Callable[[list[bytes]], Awaitable[int]] | None = None
         self._watches: WatchConnection | None = None
         self._connecting_watches = asyncio.Lock()
 
@@ -518,7 +516,13 @@ class RemoteExecutor:
         if args in ([b"STATUS"], [b"KEYSPACES"]):  # read-only, so they can be retried on another node
             return await self._read([b"QUORATE." + args[0]])
         if args[0] == b"KEEP":
-            return [await self._late_renewals.renew(args[1:])]
+            if self._renew_late is None:
+                from quorate.client.late_renewals import LateRenewals  # most programs never need it
+
+                self._renew_late = LateRenewals(
+                    lambda one: self.ask_node(self._address or self._addresses[0], one)
+                ).renew
+            return [await self._renew_late(args[1:])]
         name = args[0] if args[0] == b"ACL" else b"QUORATE." + args[0]
         deadline = self._deadline()
         address = self._next_address()

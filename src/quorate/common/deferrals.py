@@ -1,12 +1,8 @@
 """What a store answers for a command that cannot run yet because of a long command. No client sees these replies."""
 
 from enum import Enum, auto
-from typing import Final
 
 from quorate.common.reply import ReplyError
-
-RESERVED: Final = ReplyError("OVERLOADED", "a long command is in progress; nothing was done, try again")
-"""The reply to a write with a session, which its client repeats."""
 
 
 class Reason(Enum):

@@ -208,3 +208,7 @@ def plain(reply: Any) -> Any:
             return from_code(code, text)
         case _:
             return reply
+
+
+RESERVED: Final = ReplyError("OVERLOADED", "a long command is in progress; nothing was done, try again")
+"""The reply to a write with a session that needs a key of a long command. Its client repeats it."""

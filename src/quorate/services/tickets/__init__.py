@@ -31,7 +31,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         source_named,
     )
     from quorate.services.tickets.summary import summarize
-    from quorate.services.tickets.visits import TicketVisit
 
 __all__ = [
     "Duty",
@@ -44,7 +43,6 @@ __all__ = [
     "SourceLink",
     "ThreadLink",
     "TicketSource",
-    "TicketVisit",
     "bind",
     "current_duty",
     "in_read_committed",

@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 
 from quorate.common.commands import Command, TransactionBody, transaction_body
-from quorate.common.deferrals import RESERVED, Reason, ReservedError, deferred
-from quorate.common.reply import Reply, ReplyError
+from quorate.common.deferrals import Reason, ReservedError, deferred
+from quorate.common.reply import RESERVED, Reply, ReplyError
 from quorate.kernel import marks
 from quorate.store import decisions
 from quorate.store.command import all_keys

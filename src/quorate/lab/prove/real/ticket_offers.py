@@ -12,7 +12,7 @@ from typing import Any
 from quorate.client import Database
 from quorate.kernel.processes import per_process
 from quorate.lab.prove.patching import intercept
-from quorate.services import tickets
+from quorate.services import TicketVisit, tickets
 
 
 class TicketOffers:
@@ -42,6 +42,6 @@ async def _offer(source: tickets.TicketSource, db: Database, ticket_ids: list[st
     link = source.new_link()
     try:
         if binding := await tickets.bind(source, link, db, adopts=True):
-            await tickets.TicketVisit(source, link, db, binding.source_id).run(tickets.statements.READ, ticket_ids)
+            await TicketVisit(source, link, db, binding.source_id).run(tickets.statements.READ, ticket_ids)
     finally:
         await link.close()
