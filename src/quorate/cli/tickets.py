@@ -24,8 +24,9 @@ def tickets(
     sys.path.insert(0, os.getcwd())
     try:
         importlib.import_module(target.partition(":")[0])
-    except (ImportError, ValueError, TypeError) as cause:
-        raise UsageError(f"{target!r} cannot be imported: {cause}") from cause
+    except Exception as cause:
+        advice = "; with Django, use `manage.py quorate_tickets`" if "django" in sys.modules else ""
+        raise UsageError(f"{target!r} cannot be imported: {type(cause).__name__}: {cause}{advice}") from cause
     if not core.registry.sources:
         raise UsageError(f"{target!r} does not call use_tickets() when it is imported")
     for source in core.registry.sources:

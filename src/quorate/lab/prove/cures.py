@@ -63,7 +63,7 @@ def explain(pair: RacingPair, events: Sequence[Event]) -> list[tuple[str, str]]:
     names = [_common(pair.first.point, pair.second.point)]
     if pair.kind == "deadlock":  # each waits for a row that the other has taken before
         names = [_common(one.point, one.point) for one in pair[1:]]
-    rows = [("row" if pair.second.point.kind == "statement" else "key", "; ".join(dict.fromkeys(names)))]
+    rows = [("row" if pair.second.point.kind == "statement" else "key", "; ".join(dict.fromkeys(filter(None, names))))]
     for label, (actor, point, _) in (("race", pair.first), ("", pair.second)):
         rows.append((label, f"{point.line} ({title_of(actor)}): {shown(point)}"))
         if point.place not in ("", point.line):
