@@ -155,8 +155,8 @@ async def start_cluster(
     system = system or _SYSTEMS[name][0]()
     node_count = node_count or (system.design.machine.NODE_COUNTS[0] if isinstance(system, QuorateSystem) else 3)
     nodes = [NodeId(node) for node in range(1, node_count + 1)]
-    stack.push_async_callback(system.close)
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
+    stack.push_async_callback(system.close)  # before the directory goes: nodes write until they stop
     await system.setup(directory, nodes, DirectLinks(nodes, rng=random.Random(0)))
     for node in nodes:
         await system.start(node)
