@@ -2,6 +2,7 @@
 
 import importlib
 import re
+import signal
 import sys
 from pathlib import Path
 from typing import Annotated, Literal
@@ -344,6 +345,34 @@ def writers(
     parsed = [one for one in parsed if not django or one.workload == "accounts"]
     sizes = {"node_count": nodes, "row_count": rows, "round_count": rounds}
     run(compare_writers(parsed, typer.echo, is_exclusive=exclusive, is_django=django, span_s=seconds, **sizes))
+
+
+@app.command()
+def second_year(
+    *,
+    lines: Annotated[int, typer.Option(min=7_500, help="Order lines; a third as many orders.")] = 300_000,
+    only: Annotated[str, typer.Option(help="A regular expression for the group and name of operations.")] = "",
+    beside: Annotated[
+        Literal["nothing", "writer", "site"],
+        typer.Option(help="writer: ten commits a second. site: print how long requests wait for large writes."),
+    ] = "nothing",
+    keep: Annotated[Path | None, typer.Option(help="A folder that keeps the loaded data for later runs.")] = None,
+    port: Annotated[int, typer.Option(help="Quorate's port on 127.0.0.1. PostgreSQL's is 20 higher.")] = 22000,
+    url_options: Annotated[str, typer.Option(help="Such as ?cache_bytes=16000000.")] = "",
+    patience: Annotated[float, typer.Option(min=1, help="Seconds after which an operation fails.")] = 600,
+    analyze: Annotated[bool, typer.Option(help="Run ANALYZE on Quorate first.")] = False,
+) -> None:
+    """Compare the cost and the answers of 41 operations of a Django shop with PostgreSQL's. Linux."""
+    from benchmarks.second_year.web import set_up_django
+
+    set_up_django({}, lines)
+    from benchmarks.second_year.comparison import Options, chosen, compare
+
+    if not chosen(only):
+        raise typer.BadParameter(f"no operation matches {only!r} (known: {', '.join(chosen(''))})")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if not compare(Options(only, beside, keep, port, url_options, patience, analyze), typer.echo):
+        raise typer.Exit(1)
 
 
 @app.command()
