@@ -8,6 +8,8 @@ from quorate.sqlvalues.array_text import flattened, read_literal
 from quorate.sqlvalues.casts import converter
 from quorate.sqlvalues.enums import are_labels, enum_collation, labels_of, supply_collation
 from quorate.sqlvalues.forms import FORMS, Converter, form_of, same
+from quorate.sqlvalues.identifiers import quote_ident
 from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, configuration_named
 from quorate.sqlvalues.signatures import SIGNATURES, UNSTORABLE, Signature
 from quorate.sqlvalues.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, UNKNOWN, SqlType, sql_error
+from quorate.sqlvalues.zones import setting_of_zone, zone_named, zone_of_setting

@@ -4,7 +4,7 @@ import json
 import re
 from itertools import product, zip_longest
 
-from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.signatures import UNSTORABLE, declare, function
 from quorate.sqlvalues.types import sql_error
 
 declare("now transaction_timestamp() -> timestamptz", "pg_now()")
@@ -17,15 +17,20 @@ declare("currval(text) -> int8", "pg_currval({0})")
 declare("setval(text, int8) -> int8", "pg_setval({all})")
 declare("setval(text, int8, bool) -> int8", "pg_setval({all})")
 declare("pg_get_serial_sequence(text, text) -> text", "pg_serial_sequence({all})")
-declare("current_database() -> text", "pg_database_name()")
+declare("current_database current_catalog() -> text", "pg_database_name()")
 declare("lastval() -> int8", "pg_currval()")
 declare("version() -> text", "('PostgreSQL 15.0 (Quorate)')")
 declare("pg_sleep(float8) -> text", "pg_sleep({0})")
 declare("current_setting(text) -> text", "pg_setting({0})")
-declare("current_setting(text, bool) -> text", "pg_setting({0})")
+declare("current_setting(text, bool) -> text", "pg_setting({all})")
+declare("current_user session_user current_role user() -> text", "pg_setting('session_authorization')")
+declare("pg_client_encoding() -> text", "pg_setting('client_encoding')")
+declare("pg_backend_pid() -> int4", "pg_backend_pid()")
+declare("pg_is_in_recovery() -> bool", "(0)")
 declare("set_config(text, text, bool) -> text", "pg_set_config({all})")
 declare("current_schema() -> text", "'public'")
 declare("pg_advisory_unlock_all() -> text", "pg_advisory('unlock')")
+UNSTORABLE.add("pg_backend_pid")
 _ADVISORY = ("advisory_lock", "advisory_xact_lock", "try_advisory_lock", "try_advisory_xact_lock", "advisory_unlock")
 for _name, _mode, _key in product(_ADVISORY, ("", "_shared"), ("int8", "int4, int4")):
     declare(

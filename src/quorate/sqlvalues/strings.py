@@ -8,6 +8,7 @@ from typing import Any, AnyStr, Final
 from quorate.sqlvalues.casts import converter
 from quorate.sqlvalues.dictionary import text_key
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, form_of, same
+from quorate.sqlvalues.identifiers import quote_ident
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import TEXT, UNKNOWN, SqlType, sql_error
 
@@ -73,12 +74,19 @@ def _format(types: str, *values: Any) -> str | None:
         if match[0] == "%%":
             return "%"
         index = int(match[1] or index + 1)
-        if match[4] not in {"s", "L"}:
-            raise sql_error("22023", f'format() has the specifiers %s and %L, got "{match[0]}"')
+        if match[4] not in {"s", "I", "L"}:
+            raise sql_error("22023", f'format() has the specifiers %s, %I and %L, got "{match[0]}"')
         if index >= len(texts):
             raise sql_error("22023", "too few arguments for format()")
         text = texts[index]
-        text = text or "" if match[4] == "s" else "NULL" if text is None else _quote_literal(text)
+        if match[4] == "s":
+            text = text or ""
+        elif match[4] == "L":
+            text = "NULL" if text is None else _quote_literal(text)
+        elif text is None:
+            raise sql_error("22004", "null values cannot be formatted as an SQL identifier")
+        else:
+            text = quote_ident(text)
         return (text.ljust if match[2] else text.rjust)(int(match[3] or 0))
 
     return texts[0] and _PLACEHOLDER.sub(fill, texts[0])

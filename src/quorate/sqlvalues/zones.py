@@ -32,6 +32,13 @@ _HOURS: Final = {
     }.items()
     for name in names.split()
 }
+# As the zone of a session, these names are not abbreviations.
+_WITH_SUMMER_TIME: Final = {
+    "CET": "Europe/Brussels",
+    "MET": "Europe/Brussels",
+    "EET": "Europe/Athens",
+    "WET": "Europe/Lisbon",
+}
 _POSIX: Final = re.compile(r"(?:[a-z]*+|etc/gmt)([-+]?)([01]?\d|2[0-3])(?::([0-5]\d)(?::([0-5]\d))?)?", re.ASCII)
 
 
@@ -65,3 +72,26 @@ def to_local(moment: datetime, zone: tzinfo) -> datetime:
 def to_utc(local: datetime, zone: tzinfo) -> datetime:
     """Return the time in UTC. A local time that is skipped or repeated has two readings, and the later one counts."""
     return local - min(zone.utcoffset(local.replace(fold=fold)) or timedelta() for fold in (0, 1))
+
+
+def setting_of_zone(text: str) -> str:
+    """Return a value of the setting TimeZone as PostgreSQL shows it. A plain number counts hours to the east."""
+    if re.fullmatch(r"[-+]?1?\d(\.\d+)?", text, re.ASCII):
+        hours, minutes = divmod(round(abs(float(text)) * 60), 60)
+        offset = f"{hours:02}:{minutes:02}".removesuffix(":00")
+        return f"<-{offset}>+{offset}" if float(text) < 0 else f"<+{offset}>-{offset}"
+    if text.upper() in ("UTC", "GMT") or _POSIX.fullmatch(text.lower().rpartition(">")[2]):
+        return text.upper().replace("ETC/", "Etc/")
+    if text.lower() not in _spellings():
+        raise sql_error("22023", f'invalid value for parameter "TimeZone": "{text:.200}"')
+    return _spellings()[text.lower()]
+
+
+def zone_of_setting(setting: str) -> str:
+    """Return the name that `zone_named` takes for a result of `setting_of_zone`; the empty text for UTC."""
+    name = setting.rpartition(">")[2]
+    if name in ("UTC", "Etc/UTC", "-00"):
+        return ""
+    if name[0] in "+-":  # in the text of a time, a bare offset would count to the east
+        return f"UTC{name}"
+    return _WITH_SUMMER_TIME.get(name, name)

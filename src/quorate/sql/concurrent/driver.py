@@ -83,7 +83,7 @@ class Driver:
         self.space = Workspace(engine, file, session)
         self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
         self.calls = ReadLog()
-        self._new_holder = partial(LockHolder, session, self.clock, options.idle_timeout_s)
+        self.idle_timeout_s = options.idle_timeout_s
         self._is_joined = options.is_joined
         self.is_running = False
         # The running `executemany`, and whether an error of the latest write undoes exactly that write.
@@ -466,7 +466,8 @@ class Driver:
         self.level = level
 
     def _begin(self) -> RowTransaction:
-        self.tx = RowTransaction(self.space, self.level, self.calls, self._new_holder)
+        new_holder = partial(LockHolder, self.space.session, self.clock, self.idle_timeout_s)
+        self.tx = RowTransaction(self.space, self.level, self.calls, new_holder)
         return self.tx
 
     def _on_begin(self, control: Control) -> None:

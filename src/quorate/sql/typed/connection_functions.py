@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
 import apsw
@@ -60,6 +60,12 @@ def _required(driver: Callable[[], Driver | None], what: str) -> Driver:
     return found
 
 
+def _user_of(session: Session) -> str:
+    """A store in the same process has no logins. An app forwards its commands to a client."""
+    db = session.store.pages.db
+    return str(getattr(getattr(db.executor, "_client", db).executor, "_user", "default"))
+
+
 class ConnectionFunctions:
     """Those of one engine. The engine refers to them, so they refer only weakly to it and to its driver."""
 
@@ -88,7 +94,8 @@ class ConnectionFunctions:
         self._inherited: dict[_CallKey, list[Any]] = {}
         # The latest result of each call with an effect in this transaction.
         self._effects: dict[_CallKey, Any] = {}
-        self.last_values, self.settings = LastValues(), SessionSettings(partial(_required, self._driver, "settings"))
+        self.last_values = LastValues()
+        self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
         register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
@@ -105,7 +112,8 @@ class ConnectionFunctions:
             "pg_nextval": self._step,
             "pg_setval": lambda name, value, is_called=1: self._step(name, value, is_called),
             "pg_currval": lambda *name: self.last_values.get(*[Reader(one).table_name() for one in name]),
-            "pg_setting": self.settings.show,
+            "pg_setting": self._setting,
+            "pg_backend_pid": lambda: self.backend_pid,
             "pg_sleep": self._sleep,
             "pg_serial_sequence": self._serial_sequence,
             "pg_database_name": lambda: session.store.name,
@@ -163,6 +171,14 @@ class ConnectionFunctions:
             clock.is_interrupted |= clock.is_unwanted()
             clock.check()
         return ""
+
+    @cached_property
+    def backend_pid(self) -> int:
+        """A number for this connection. It is random, because the connections to a database are on many machines."""
+        return int(self._session.store.pages.db.executor.rng.randrange(1, 2**31))
+
+    def _setting(self, name: str, may_lack: int = 0) -> str | None:
+        return self.settings.find(name) if may_lack else self.settings.show(name)
 
     def _set_config(self, name: str | None, value: str | None, is_local: int | None) -> str:
         return self.settings.change(name or "", value, is_local=bool(is_local))

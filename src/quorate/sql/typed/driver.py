@@ -37,6 +37,7 @@ from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
+from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
@@ -141,7 +142,7 @@ class TypedDriver:
         def prepare(schema: TypedSchema) -> tuple[TypedSchema, Prepared]:
             while True:
                 try:
-                    return schema, schema.prepared(engine, parsed, *bound, self._connection._time_zone)
+                    return schema, schema.prepared(engine, parsed, *bound, self._settings.time_zone)
                 except NeedsEngineError as missing:
                     schema.learn(engine, missing.args[0])
 
@@ -149,7 +150,7 @@ class TypedDriver:
         # Beside local tables, the driver runs a write outside of a transaction without showing a version first.
         if known is not None and not is_doubtful and (self.driver.tx is not None or not known.number):
             with contextlib.suppress(NeedsEngineError, sqlite3.Error):
-                return known, known.prepared(engine, parsed, *bound, self._connection._time_zone)
+                return known, known.prepared(engine, parsed, *bound, self._settings.time_zone)
         return self._on_current(prepare)
 
     def translated(self, error: Exception) -> Exception:
@@ -184,6 +185,7 @@ class TypedDriver:
                 self._settings.apply()
 
     def _statements_of(self, sql: str) -> tuple[PlainStatement, ...]:
+        self._settings.zone_of_connection = self._connection._time_zone
         check_text(self._space.engine, sql, ProgrammingError)
         statements = plain_statements(sql) or (PlainStatement("", ""),)
         self._connection._watch.start(statements[0].text)
@@ -213,7 +215,7 @@ class TypedDriver:
                 raise sql_error("42P02", f"{verb.upper()} cannot have parameters; use set_config()")
             # Where a write would begin a transaction, SET LOCAL does too.
             self._connection._before_driven(is_write=False, is_rows=Reader(sql).has("set local"))
-            run = partial(self._settings.run, sql)
+            run = partial(self._run_setting, sql)
             return run() if self.driver.is_running else self.driver.guarded(sql, run)
         if verb in _ADVICE:
             raise unsupported(verb.upper(), _ADVICE[verb])
@@ -226,6 +228,10 @@ class TypedDriver:
         if verb == "rollback" and self.driver.tx and self.driver.tx.savepoints:
             self._advisory_locks.roll_back_to(self.driver.tx.savepoints[-1])
         return outcome
+
+    def _run_setting(self, sql: str) -> Outcome:
+        self._space.finish_queries()
+        return run_setting(self._settings, sql)
 
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
         """Run a statement for each item, and return the number of rows that it has changed or found."""

@@ -29,6 +29,8 @@ class Reference:
 
     table: str
     column: str
+    # Whether it is a word such as current_user. That is a function, unless a table from SQLite has such a column.
+    is_keyword: bool = False
 
 
 @dataclass(slots=True)

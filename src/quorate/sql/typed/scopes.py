@@ -294,6 +294,8 @@ class Scope:
 
     def column(self, reference: nodes.Reference) -> Value:
         """Return what a name refers to."""
+        if reference.is_keyword and not any(one.own_columns(reference.column) for one in self.chain()):
+            return self.value(nodes.FunctionCall(reference.column, []))
         for owner, found in self._meanings(reference):
             if len(found) > 1:
                 raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')

@@ -1,61 +1,68 @@
-"""SET, RESET and SHOW. As in PostgreSQL, a rollback undoes a setting, and a local one ends with its transaction."""
+"""The settings of a session. As in PostgreSQL, a rollback undoes one, and a local one ends with its transaction."""
 
 import math
 import re
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.limits import STATEMENT_S
-from quorate.sql.dbapi.results import Outcome
-from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlvalues import DEFAULT_CONFIGURATION, TEXT, configuration_named, sql_error
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.typed.known_settings import IDLE_TIMEOUT, KNOWN_SETTINGS, SEARCH, amount_of, span_text
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlvalues import DEFAULT_CONFIGURATION, sql_error, zone_of_setting
 
-SEARCH: Final = "default_text_search_config"
-_TIMEOUTS: Final = ("lock_timeout", "statement_timeout")
-_NAMES: Final = (*_TIMEOUTS, SEARCH)
-_UNIT_MS: Final = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1_000, "ms": 1, "us": 0.001}
-# PostgreSQL would take a number with a leading zero for an octal one.
-_SPAN: Final = re.compile(rf"\+?(?!0\d)(\d++\.?\d*+|\.\d++) *+({'|'.join(_UNIT_MS)})?", re.ASCII)
-_MS_MAX: Final = 2**31 - 1
+_OWN_NAME: Final = re.compile(r"[^\W\d][\w$]*+(?:\.[^\W\d][\w$]*+)++")
+_OWN_COUNT_MAX: Final = 1_000
+_DEFAULT_LEVEL: Final = "default_transaction_isolation"
+_OF_TRANSACTION: Final = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 
 
-def _known(name: str) -> str:
-    if name.lower() not in _NAMES:
-        raise unsupported(f'the setting "{name}"', f"there are {', '.join(_NAMES)}, and the options of the connection")
-    return name.lower()
+def _level_of(text: str) -> str:
+    return text.replace("read uncommitted", READ_COMMITTED)
 
 
-def _seconds(name: str, text: str) -> float:
-    found = _SPAN.fullmatch(text.strip())
-    if found is None or (span_ms := float(found[1]) * _UNIT_MS[found[2] or "ms"]) > _MS_MAX:
-        raise sql_error("22023", f"{name} must be from 0 to {_MS_MAX} ms, or a span such as '5s', got {text!r}")
-    return round(span_ms) / 1000 or math.inf
-
-
-def _span_text(span_s: float) -> str:
-    if span_s == math.inf:
-        return "0"
-    span_ms = max(round(span_s * 1000), 1)
-    return next(f"{span_ms // size}{unit}" for unit, size in _UNIT_MS.items() if span_ms % size == 0)
+def _attributes(driver: Driver) -> dict[str, tuple[object, str]]:
+    """Return where the driver keeps the settings that are also options of a connection."""
+    return {
+        "lock_timeout": (driver.space.session, "timeout_s"),
+        "statement_timeout": (driver.clock, "timeout_s"),
+        IDLE_TIMEOUT: (driver, "idle_timeout_s"),
+        _DEFAULT_LEVEL: (driver, "level"),
+    }
 
 
 class SessionSettings:
     """Those of one driver. The driver and its transaction keep what was set, and this puts it into effect."""
 
-    def __init__(self, driver: Callable[[], Driver]) -> None:
-        self._driver, self._is_used = driver, False
+    def __init__(self, driver: Callable[[], Driver], user: str) -> None:
+        self._driver = driver
+        self._is_used = False
+        self.user = user
+        # The time zone that holds unless one is set; the empty text for UTC.
+        self.zone_of_connection = ""
         # What SET LOCAL has said outside of a transaction. It holds for the rest of the same script.
         self.of_script: dict[str, str | None] = {}
+        # The values to which RESET returns, and all values that are in effect. Neither has the defaults.
+        self._initial: dict[str, str] = {}
         self._applied: dict[str, str] = {}
-        # The timeouts that the connection had before anything was set.
-        self._lock_s = 0.0
-        self._statement_s: float | None = None
+        # What the `_attributes` were before they were set.
+        self._replaced: dict[str, Any] = {}
+        # The application's own settings. Once one was set, it is empty and not missing, even after a rollback.
+        self._own_names: set[str] = set()
 
     @property
     def search_configuration(self) -> str:
         """The configuration for the calls that name none."""
-        return self._applied.get(SEARCH, DEFAULT_CONFIGURATION)
+        return self._applied.get(SEARCH, DEFAULT_CONFIGURATION).removeprefix("pg_catalog.")
+
+    @property
+    def time_zone(self) -> str:
+        """The zone as `zone_named` takes it; the empty text for UTC."""
+        self.apply()
+        if "timezone" in self._applied:
+            return zone_of_setting(self._applied["timezone"])
+        return self.zone_of_connection
 
     def apply(self) -> None:
         """Follow the settings, which a commit or a rollback may have changed."""
@@ -64,51 +71,110 @@ class SessionSettings:
         driver = self._driver()
         changes = driver.tx.settings if driver.tx else ()
         given = driver.settings | self.of_script | {name: value for name, value, _ in changes}
-        if (wanted := {name: value for name, value in given.items() if value is not None}) == self._applied:
+        wanted = self._initial | {name: value for name, value in given.items() if value is not None}
+        if wanted == self._applied:
             return
-        session, clock = driver.space.session, driver.clock
-        if not self._applied:
-            self._lock_s, self._statement_s = session.timeout_s, clock.timeout_s
-        lock_s, statement_s = (_seconds(name, wanted[name]) if name in wanted else None for name in _TIMEOUTS)
-        session.timeout_s, clock.timeout_s = lock_s or self._lock_s, statement_s or self._statement_s
+        for name, (owner, attribute) in _attributes(driver).items():
+            if (text := wanted.get(name)) == self._applied.get(name):
+                continue
+            self._replaced.setdefault(name, getattr(owner, attribute))
+            if text is None:
+                setattr(owner, attribute, self._replaced.pop(name))
+            elif name == _DEFAULT_LEVEL:
+                setattr(owner, attribute, _level_of(text))
+            else:
+                setattr(owner, attribute, amount_of("ms", name, text) / 1000 or math.inf)
+        if driver.tx is not None and driver.tx.holder is not None:
+            driver.tx.holder.idle_timeout_s = driver.idle_timeout_s
         self._applied = wanted
 
+    def find(self, name: str) -> str | None:
+        """Return a setting as PostgreSQL prints it, if it exists."""
+        self.apply()
+        name = name.lower()
+        if name in self._own_names:
+            return self._applied.get(name, "")
+        if name not in KNOWN_SETTINGS:
+            return None
+        return self._of_driver(name) or self._applied.get(name, self._default(name))
+
     def show(self, name: str) -> str:
-        """Return a setting as PostgreSQL prints it."""
-        if (name := _known(name)) == SEARCH:
-            return f"pg_catalog.{self.search_configuration}"
-        driver = self._driver()
-        is_lock = name == "lock_timeout"
-        return _span_text(driver.space.session.timeout_s if is_lock else driver.clock.timeout_s or STATEMENT_S)
+        """Like `find`, but raise an error."""
+        if (value := self.find(name)) is None:
+            raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+        return value
+
+    def _of_driver(self, name: str) -> str:
+        if name == "lock_timeout":
+            return span_text(self._driver().space.session.timeout_s)
+        if name == "statement_timeout":
+            return span_text(self._driver().clock.timeout_s or STATEMENT_S)
+        if name == IDLE_TIMEOUT:
+            return span_text(self._driver().idle_timeout_s or math.inf)
+        if name == "transaction_isolation":
+            return (self._driver().tx or self._driver()).level
+        return self._driver().level if name == _DEFAULT_LEVEL else ""
+
+    def _default(self, name: str) -> str:
+        if name == "timezone":
+            return self.zone_of_connection or "UTC"
+        if name == "session_authorization":
+            return self.user
+        if name in _OF_TRANSACTION:
+            return self.show(f"default_{name}")
+        return KNOWN_SETTINGS[name].default
+
+    def _checked(self, name: str, value: str | None) -> str | None:
+        if name in ("role", "session_authorization") and value in (None, self.user):
+            return value
+        if known := KNOWN_SETTINGS.get(name):
+            if known.check is None:
+                raise sql_error("55P02", f'parameter "{name}" cannot be changed')
+            return None if value is None else known.check(known.name, value)
+        if "." not in name or name.startswith(("pg_trgm.", "plpgsql.")):
+            raise unsupported(
+                f'the setting "{name}"', "SHOW ALL lists the known ones, and your own need a dot: app.name"
+            )
+        if not _OWN_NAME.fullmatch(name):
+            raise sql_error("42602", f'invalid configuration parameter name "{name}"')
+        if name not in self._own_names and len(self._own_names) >= _OWN_COUNT_MAX:
+            raise sql_error("54000", f"a connection can have at most {_OWN_COUNT_MAX} settings of its own")
+        self._own_names.add(name)
+        return value
+
+    def start_with(self, name: str, value: str) -> None:
+        """Set a value that was given when the session was opened. RESET returns to it."""
+        self._initial[name.lower()] = self._checked(name.lower(), value) or ""
+        self._is_used = True
+        self.apply()
 
     def change(self, name: str, value: str | None, *, is_local: bool) -> str:
         """Set a value, or with None the connection's own. Return it as `show` does."""
-        name, driver, self._is_used = _known(name), self._driver(), True
-        if value is not None:
-            value = configuration_named(value) if name == SEARCH else _span_text(_seconds(name, value))
-        if driver.tx is not None:
-            driver.tx.settings.append((name, value, is_local))
-        else:
+        driver = self._driver()
+        name = name.lower()
+        value = self._checked(name, value)
+        is_local = is_local or name in _OF_TRANSACTION
+        self._is_used = True
+        if driver.tx is None:
             self.of_script.pop(name, None)
             (self.of_script if is_local else driver.settings)[name] = value
-        self.apply()
+        elif name == "transaction_isolation":
+            level = _level_of(value or READ_COMMITTED)
+            if driver.tx.has_snapshot and level != driver.tx.level:
+                raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            driver.tx.level = level
+        else:
+            # Every statement reads the list, so it must not grow with each repetition since the last savepoint.
+            changes = driver.tx.settings
+            start = driver.tx.savepoints[-1].setting_count if driver.tx.savepoints else 0
+            changes[start:] = [one for one in changes[start:] if (one[0], one[2]) != (name, is_local)]
+            changes.append((name, value, is_local))
         return self.show(name)
 
-    def run(self, text: str) -> Outcome:
-        """Run one of the three statements."""
-        reader, value = Reader(text), None
-        verb = reader.expect("set", "reset", "show")
-        is_local = verb == "set" and reader.take("local", "session") == "local"
-        is_all = verb == "reset" and reader.take("all")
-        names = _NAMES if is_all else [_known(reader.take("time zone") or reader.name())]
-        if verb == "set" and reader.expect("=", "to") and not reader.take("default"):
-            sign = reader.take("-", "+")
-            value = sign + (reader.string() if reader.is_string else reader.name() if reader.is_name else reader.next())
-        reader.expect_end()
-        self.apply()
-        if verb == "show":
-            return Outcome([(self.show(names[0]),)], ((names[0], TEXT.name),))
-        self._driver().space.finish_queries()
-        for name in names:
-            self.change(name, value, is_local=is_local)
-        return Outcome((), ())
+    def reset_all(self) -> None:
+        """Run RESET ALL."""
+        driver = self._driver()
+        changes = driver.tx.settings if driver.tx else ()
+        for name in [*driver.settings, *self.of_script, *(name for name, _, _ in changes)]:
+            if name not in _OF_TRANSACTION:
+                self.change(name, None, is_local=False)

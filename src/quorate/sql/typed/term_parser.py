@@ -46,6 +46,7 @@ _FRAME_WORDS: Final = (
     *("rows", "range", "groups", "between", "and", "unbounded", "preceding", "following", "current row"),
     *("exclude", "group", "ties", "no others"),
 )
+_SESSION_WORDS: Final = ("current_user", "session_user", "current_role", "user", "current_catalog", "current_schema")
 _ONE_BYTE: Final = "char of one byte"
 _UNITS: Final = ("year", "month", "day", "hour", "minute", "second")
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
@@ -369,7 +370,7 @@ class TermParser(Reader, ABC):
                 return nodes.Star(name)
             table, name = name, self.name()
         if self.word != "(":
-            return nodes.Reference(table, name)
+            return nodes.Reference(table, name, not table and self.words[self.place - 1] in _SESSION_WORDS)
         # PostgreSQL takes these two keywords as functions only in quotes or after a schema. Bare, they are SQLite's.
         is_bare = not table and self.words[self.place - 1] == name
         call = self._call(name)
