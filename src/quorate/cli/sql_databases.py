@@ -19,7 +19,7 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
 from quorate.runtime import encryption
 from quorate.sql.files import checked_file, copy_database
-from quorate.sqlcore import TYPED_MARK
+from quorate.sqlcore import MARKED_FORMATS
 
 Opener: TypeAlias = Callable[..., sql.Database]
 """Opens a connection, which ends with the command. Its keywords replace those of the URL."""
@@ -63,8 +63,11 @@ def opened(db: api.SyncDatabase | None, name: str, keyspace: str | None, access:
 
 def in_dialect(open_: Opener, dialect: str | None) -> sql.Database:
     """Open a connection for statements. By default they mean what they mean for the application of the database."""
-    if dialect is None and (database := open_()).execute("PRAGMA application_id").fetchall() != [(TYPED_MARK,)]:
-        return database
+    if dialect is None:
+        database = open_()
+        [(mark,)] = database.execute("PRAGMA application_id").fetchall()
+        if mark not in MARKED_FORMATS:
+            return database
     return open_(dialect=dialect or "postgresql")
 
 

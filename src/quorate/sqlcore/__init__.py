@@ -9,10 +9,12 @@ from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_free
 from quorate.sqlcore.holders import CLIENT_BYTES, describe_holder, holder_name
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
+    EXTENDED_MARK,
     FANOUT,
     FORMAT,
     HEADER_BYTES,
     LAST_PART,
+    MARKED_FORMATS,
     NAME_BYTES,
     NO_TAG,
     PREFIX,

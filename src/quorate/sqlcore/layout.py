@@ -28,6 +28,9 @@ TYPED_MARK: Final = int.from_bytes(b"Quo2")
 
 SQLite changes it in a transaction, and keeps it in VACUUM and in copies. Each commit takes its format from there.
 """
+EXTENDED_MARK: Final = int.from_bytes(b"Quo3")
+"""That of format 3, whose schema may have definitions that clients of format 2 would skip or misread."""
+MARKED_FORMATS: Final = {TYPED_MARK: 2, EXTENDED_MARK: 3}
 PREFIX: Final = b"quorate:sql:"
 BLOCK_BYTES: Final = 4096
 HEADER_BYTES: Final = 100
@@ -98,8 +101,8 @@ def encode(value: msgspec.Struct) -> bytes:
 
 def decode(data: bytes, kind: type[T]) -> T:
     """Return a stored value. Raise Refused if it has another format."""
-    if (number := int.from_bytes(data[:1])) not in (1, 2):
-        raise Refused(f"the database has format {number}, but this version reads only 1 and 2; upgrade it")
+    if (number := int.from_bytes(data[:1])) not in (1, 2, 3):
+        raise Refused(f"the database has format {number}, but this version reads only 1 to 3; upgrade it")
     try:
         return msgspec.msgpack.decode(data[1 + TAG_BYTES * (kind is Head) :], type=kind)
     except msgspec.DecodeError as cause:
@@ -108,7 +111,7 @@ def decode(data: bytes, kind: type[T]) -> T:
 
 def format_of(header: bytes) -> int:
     """Return the format of the file that has a header."""
-    return 2 if int.from_bytes(header[68:72]) == TYPED_MARK else 1
+    return MARKED_FORMATS.get(int.from_bytes(header[68:72]), 1)
 
 
 def block_count(size_bytes: int) -> int:

@@ -223,6 +223,8 @@ class HeartbeatAnswer(msgspec.Struct, array_like=True, gc=False):
     ended: list[bytes]
     # A description of the transaction that is in the way of the asker.
     holder: str = ""
+    # Nodes that know only format 4 do not send it.
+    cluster_format: int = 4
 
 
 class Inquiry(msgspec.Struct, array_like=True, tag=10, gc=False):

@@ -97,6 +97,7 @@ class Coordinator:
     def _on_heartbeat(self, heartbeat: messages.Heartbeat, user: str) -> messages.HeartbeatAnswer:
         answer, queues = messages.HeartbeatAnswer([], [], []), self.locks.queues
         now = self.site.clock.now()
+        answer.cluster_format = self.site.replica.state.format
         for transaction in heartbeat.finished[:_TRANSACTION_COUNT_MAX]:
             if (one := self.transactions.get((user, transaction))) is not None and not one.number and not one.held:
                 self._forget(one)

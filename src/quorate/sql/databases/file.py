@@ -25,7 +25,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, TYPED_MARK, Changes, Head, View, read_blocks, write_blocks
+from quorate.sqlcore import HEADER_BYTES, MARKED_FORMATS, SCHEMA_COOKIE, Changes, Head, View, read_blocks, write_blocks
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
@@ -307,10 +307,12 @@ class DatabaseFile(Plain):
         return False
 
     def _check_mark(self, application_id: str) -> None:
-        if application_id == str(TYPED_MARK):
+        wanted = MARKED_FORMATS.get(int(application_id), 1) if application_id.isdecimal() else 1
+        present = (self.view if self.level else self.session.latest_view()).head.format
+        if wanted < present:
+            raise NotSupportedError(f"application_id cannot be changed, because it marks SQL format {present}")
+        if wanted > 1:
             self.install_library()
-        elif (self.view if self.level else self.session.latest_view()).head.format > 1:
-            raise NotSupportedError("application_id cannot be changed, because it marks SQL format 2")
 
     def begin_commit(self) -> bool:
         """Note that SQLite is about to write all files of a transaction, this one first. False lets it go on."""

@@ -17,7 +17,7 @@ from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import TYPED_MARK
+from quorate.sqlcore import MARKED_FORMATS
 
 _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _new_cursor = partial(Cursor.__new__, Cursor)
@@ -334,8 +334,8 @@ class Connection(BaseConnection):
         from sqlite3.dump import _iterdump  # type: ignore[attr-defined]
 
         (cursor := self.cursor()).row_factory = None
-        is_typed = cursor.execute("PRAGMA application_id").fetchall() == [(TYPED_MARK,)]
-        mark = [f"PRAGMA application_id = {TYPED_MARK};"] * is_typed
+        [(number,)] = cursor.execute("PRAGMA application_id").fetchall()
+        mark = [f"PRAGMA application_id = {number};"] if number in MARKED_FORMATS else []
         return (line for lines in (mark, _iterdump(self, **options)) for line in lines)
 
     def serialize(self, *, name: str = "main") -> bytes:

@@ -12,11 +12,13 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import EXACT, PlainObject, as_number, catalog_of, create, plain_objects
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.sequences import set_last_id
-from quorate.sqlcore import TERMS_PREFIX, TYPED_MARK, quoted
+from quorate.sqlcore import EXTENDED_MARK, TERMS_PREFIX, TYPED_MARK, quoted
 from quorate.sqlvalues import library
 
 _DEFINITIONS: Final = """SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, sql FROM sqlite_schema
 WHERE name NOT GLOB 'sqlite_*' ORDER BY rowid"""
+# The first row of `_quorate_schema` for format 3. Earlier releases take it for a table, and fail to create it.
+_FORMAT_3: Final = ("table", "SQL format 3", "needs_a_later_version_of_quorate", None)
 _ADVICE: Final = "To import it as an ordinary SQLite file, drop its table _quorate_schema. Nothing was changed"
 
 
@@ -30,6 +32,8 @@ def write_plain(source: apsw.Connection, file: apsw.Connection, progress: Callab
         file.pragma("user_version", source.pragma("user_version"))
         file.execute("CREATE TABLE _quorate_schema (kind text, name text, definition text, last_id int)")
         rows = [(*row, last_ids.get(row[1])) for row in source.execute(_DEFINITIONS)]
+        if source.pragma("application_id") == EXTENDED_MARK:
+            rows.insert(0, _FORMAT_3)
         file.executemany("INSERT INTO _quorate_schema VALUES (?, ?, ?, ?)", rows)
         for count, one in enumerate(objects, 1):
             create(file, one.kind, one.name, one.definition)
@@ -48,6 +52,9 @@ def restore_typed(file: apsw.Connection, target: apsw.Connection) -> None:
         target.pragma("application_id", TYPED_MARK)
         target.pragma("user_version", file.pragma("user_version"))
         entries = list(file.execute("SELECT kind, name, definition, last_id FROM _quorate_schema ORDER BY rowid"))
+        if _FORMAT_3 in entries:
+            entries.remove(_FORMAT_3)
+            target.pragma("application_id", EXTENDED_MARK)
         tables = [one for one in entries if one[0] == "table"]
         for entry in tables + [one for one in entries if one[0] == "trigger" and one[1].startswith(TERMS_PREFIX)]:
             create(target, *entry[:3])

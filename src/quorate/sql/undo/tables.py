@@ -16,7 +16,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import owned_sequences, owner_view
 from quorate.sql.typed.schema.texts import INTERNAL
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import TYPED_MARK, Schema, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore import MARKED_FORMATS, Schema, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import BOOL, DYNAMIC
 
 StoredRow: TypeAlias = tuple[Any, ...]
@@ -51,7 +51,7 @@ class TableVersion:
             return self.engine.execute(self._select)
         if ";" in Tokens(condition).words:
             raise UsageError(f"--where must be one condition without a semicolon, got {condition!r}")
-        if self.engine.pragma("application_id") == TYPED_MARK:
+        if self.engine.pragma("application_id") in MARKED_FORMATS:
             relation = self.catalog.relation(folded(self.name))
             assert relation is not None, "the table exists"
             value = compile_expression(condition, relation, row=_ROW, relations=self.catalog, allows_subqueries=True)
@@ -158,8 +158,9 @@ def _stored_meaning(column: ColumnDefinition) -> object:
 def create_again(past: TableVersion, engine: apsw.Connection) -> None:
     """Create a table without rows, with its indexes and triggers, and the sequences and enum types that it lacks."""
     catalog = past.catalog
-    if past.engine.pragma("application_id") == TYPED_MARK:
-        engine.pragma("application_id", TYPED_MARK)
+    mark = past.engine.pragma("application_id")
+    if MARKED_FORMATS.get(mark, 1) > MARKED_FORMATS.get(engine.pragma("application_id"), 1):
+        engine.pragma("application_id", mark)
     indexes = catalog.attached(past.name, "index")
     index_names = {one.name for one in indexes}
     shared = {f"{INTERNAL}type_{one.enum}" for one in past.definition.columns if one.enum}

@@ -11,12 +11,24 @@ from typing import Any, Final, Protocol, TypeVar
 
 import apsw
 
+from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.databases.keys import repeated
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
-from quorate.sqlcore import DEFERS, TYPED_MARK, SchemaEntry, Tokens, folded, messages, quoted
+from quorate.sqlcore import (
+    DEFERS,
+    EXTENDED_MARK,
+    MARKED_FORMATS,
+    TYPED_MARK,
+    SchemaEntry,
+    Tokens,
+    folded,
+    messages,
+    quoted,
+)
 from quorate.sqlvalues import UNSTORABLE, sql_error
 
 T = TypeVar("T")
@@ -137,12 +149,29 @@ class Editor:
 
     @cached_property
     def has_library(self) -> bool:
-        """Whether the database has format 2. An empty one gets it now."""
+        """Whether the database has at least format 2. An empty one gets it now."""
         [(mark,)] = self.query("PRAGMA main.application_id")
         if not mark and all(one.table.startswith(("sqlite_", "quorate_sequence")) for one in self.catalog.entries):
             self.run(f"PRAGMA main.application_id = {TYPED_MARK}")
             return True
-        return bool(mark == TYPED_MARK)
+        return mark in MARKED_FORMATS
+
+    def require_format_3(self, what: str) -> None:
+        """Raise the format in this transaction, for something that earlier clients would skip or misread."""
+        self.lock()
+        if not self.has_library:
+            raise _needs_upgrade(what)
+        if self.query("PRAGMA main.application_id") == [(EXTENDED_MARK,)]:
+            return
+        # Earlier nodes cannot read it either, so none of them may remain or return.
+        if self.guarded(self._cluster_format) < 5:
+            raise sql_error("55000", needs_format(what, 5).text)
+        self.run(f"PRAGMA main.application_id = {EXTENDED_MARK}")
+
+    def _cluster_format(self) -> int:
+        session = self.tx.space.session
+        request = repeated(session.store.pages.db, lambda: session.store.presence.ask(messages.Heartbeat([])))
+        return messages.HEARTBEAT_ANSWERS.decode(session.runner.run(request)).cluster_format
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
