@@ -57,6 +57,7 @@ _ERRORS: Final = {
     "21": ProgrammingError,
     "22": DataError,
     "23": IntegrityError,
+    "25": InternalError,
     "2B": InternalError,
     "42": ProgrammingError,
 }

@@ -98,6 +98,7 @@ class Coordinator:
         answer, queues = messages.HeartbeatAnswer([], [], []), self.locks.queues
         now = self.site.clock.now()
         answer.cluster_format = self.site.replica.state.format
+        answer.time_ms = self.site.clock.wall_ns() // 1_000_000
         for transaction in heartbeat.finished[:_TRANSACTION_COUNT_MAX]:
             if (one := self.transactions.get((user, transaction))) is not None and not one.number and not one.held:
                 self._forget(one)

@@ -1,5 +1,6 @@
 """A connection to a database: it takes the turn before writes, and records what queries have shown."""
 
+import contextlib
 import sqlite3
 import weakref
 from collections.abc import Callable
@@ -15,7 +16,7 @@ from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
 from quorate.sql.concurrent.workspace import PinnedSession
-from quorate.sql.databases.errors import ended, new_encoding, to_sqlite
+from quorate.sql.databases.errors import ended, in_failed_transaction, new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.outbox import ADD, Outbox
@@ -50,6 +51,7 @@ class Database(Connection):
     _type_hints: Callable[[str, str], str | None] | None = None
     _text_collation = ""
     _time_zone = ""
+    _is_strict = False
 
     def __init__(self, session: Session, *, cached_statements: int = 128, **options: Any) -> None:
         self.name, self._cached_statement_count = session.store.name, cached_statements
@@ -74,6 +76,41 @@ class Database(Connection):
         with self._using():
             self._file.install_library()
         self._typed = TypedDriver(weakref.proxy(self), self._driver)
+
+    def _become_strict(self) -> None:
+        """Make a typed connection a session of PostgreSQL: errors abort transactions, and `now()` is the cluster's."""
+        self._is_strict = True
+        self._typed.driver.companion.has_cluster_time = True
+
+    @property
+    def _is_aborted(self) -> bool:
+        """Whether the open transaction accepts nothing but a rollback."""
+        return self._driver is not None and self._driver.tx is not None and self._driver.tx.failure is not None
+
+    def _after_failure(self, error: BaseException) -> None:
+        # psycopg refuses unsuitable parameters itself, so its transaction never sees them.
+        is_of_caller = isinstance(error, ProgrammingError) and not hasattr(error, "sqlstate")
+        if self._is_strict and not is_of_caller:
+            self._abort()
+
+    def _abort(self) -> None:
+        """Fail the open transaction, if there is one."""
+        driver = self._typed.driver
+        if self._refusal is None and self.in_transaction and not (self._is_aborted or driver.is_running):
+            self._mark_aborted(driver)
+
+    def _mark_aborted(self, driver: Driver) -> None:
+        tx = driver.tx
+        assert tx is not None, "a transaction is open"
+        if tx.refusal:  # it was ended from outside, and even COMMIT must say so
+            return
+        try:
+            # Others need not wait for the rollback. If this fails, that releases the locks.
+            with contextlib.suppress(sqlite3.Error, apsw.Error):
+                driver.guarded("", partial(tx.roll_back_to, len(tx.savepoints) - 1))
+                self._typed.release_undone_locks()
+        finally:
+            tx.failure = in_failed_transaction()
 
     def _catalog(self) -> Any:
         """Return the current `Catalog` of a typed connection."""
@@ -238,6 +275,8 @@ class Database(Connection):
     def _run(self, sql: str) -> None:
         if self._driver is not None:
             with self._using():
+                if self._is_strict and sql == "COMMIT" and self._is_aborted:
+                    sql = "ROLLBACK"
                 self._trace(sql, ())
                 self._driver.control(sql)
             return
@@ -381,6 +420,8 @@ class Database(Connection):
         """Add the commands of a service to the open transaction, as an INSERT would add a row."""
         with self._using() as engine:
             if self._driver is not None:
+                if self._is_strict and self._is_aborted:
+                    raise in_failed_transaction()
                 self._begin_implicitly()
                 self._driver.join(step)
                 return

@@ -9,6 +9,7 @@ from quorate.common.sql_errors import (
     CommitUnknown,
     Deadlock,
     IntegrityError,
+    InternalError,
     LockTimeout,
     OperationalError,
     ProgrammingError,
@@ -48,6 +49,15 @@ def lock_timeout(what: str) -> Exception:
 def aborted(failure: Exception) -> Exception:
     """Return the error for a statement after a conflict."""
     return with_code(type(failure)(f"the transaction has failed earlier: {failure}"), apsw.SQLITE_ABORT)
+
+
+class _InFailedTransactionError(InternalError):
+    sqlstate = "25P02"
+
+
+def in_failed_transaction() -> Exception:
+    """Return the error of a strict connection for a statement after any other error."""
+    return _InFailedTransactionError("current transaction is aborted, commands ignored until end of transaction block")
 
 
 def ended(why: str) -> Exception:

@@ -12,11 +12,12 @@ import apsw
 from quorate.api import parse_isolation
 from quorate.common.sql_errors import OperationalError
 from quorate.kernel.errors import QuorateError
+from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
 from quorate.sql.concurrent.options import LEVELS
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.connection import Database
-from quorate.sql.databases.errors import to_sqlite
+from quorate.sql.databases.errors import in_failed_transaction, to_sqlite
 from quorate.sql.databases.outbox import Outbox
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.shared_transaction import ENTANGLED, Share, SharedTransaction
@@ -52,6 +53,8 @@ class EngineOwner(Database):
         """Like `end`, for a transaction with row locks: call a function of `concurrent.commits`."""
         with self._using():
             self.check()
+            if any(share.is_aborted for share in self.shared.open_shares):
+                raise in_failed_transaction()
             assert self._driver is not None, "it has a level"
             assert self._driver.tx is not None, "its transaction never ends"
             return self._driver.guarded("", partial(how, self._driver.tx))
@@ -112,6 +115,17 @@ class JoinedDatabase(Database):
     def in_transaction(self) -> bool:
         """Whether this connection has an open transaction."""
         return self._share is not None
+
+    @property
+    def _is_aborted(self) -> bool:
+        return self._share is not None and self._share.is_aborted
+
+    def _mark_aborted(self, driver: Driver) -> None:
+        assert self._share is not None, "a transaction is open"
+        assert driver.tx is not None, "its transaction never ends"
+        if driver.tx.failure is None and not driver.tx.refusal:  # otherwise the worker repeats the handler
+            self._share.is_aborted = True
+            self._shared.add_entry(self._share, super()._run)  # the commit sees only the shares with an entry
 
     def close(self) -> None:
         """Do nothing. The connection ends with its transaction, which also commits what is still open."""
@@ -227,6 +241,7 @@ class JoinedDatabase(Database):
         if share is None or (place := {own: at for at, (own, _) in enumerate(share.savepoints)}.get(name)) is None:
             raise _error(f"no such savepoint: {name}")
         if is_undone:
+            share.is_aborted = False
             share.savepoints = share.savepoints[: place + 1]
             self._adopt(share, share.savepoints[place][1])
             self._shared.undo(share, share.savepoints[place][1], run)
@@ -238,6 +253,10 @@ class JoinedDatabase(Database):
     def _end_share(self, run: Callable[[str], None], *, is_undone: bool) -> None:
         if (share := self._share) is None:
             raise _error(f"cannot {'rollback' if is_undone else 'commit'} - no transaction is active")
+        if share.is_aborted and not is_undone:
+            # PostgreSQL would roll back silently. But the handler must not be acknowledged without its rows.
+            self._end_share(run, is_undone=True)
+            raise in_failed_transaction()
         self._adopt(share, 0 if is_undone else None)
         if not is_undone:
             self._owner.check()
@@ -247,6 +266,9 @@ class JoinedDatabase(Database):
             self._shared.undo(share, share.index, run)
         self._shared.end(share, run)
         self._share = None
+        if self._is_strict and not self._shared.open_shares:  # READ ONLY and SET LOCAL end here
+            tx = self._typed.driver.tx
+            tx.settings[:] = [(name, value, is_local) for name, value, is_local in tx.settings if not is_local]
 
 
 def _error(text: str) -> Exception:

@@ -36,6 +36,8 @@ class Share:
     began_with_savepoint: bool = False
     # If it began without BEGIN: the number of its connection, in the order of opening.
     loose_number: int = 0
+    # Whether a statement of a strict connection has failed in it.
+    is_aborted: bool = False
 
 
 class SharedTransaction:
@@ -86,7 +88,7 @@ class SharedTransaction:
 
     def adopt(self, heir: Share, number: int, *, undone_index: int | None) -> None:
         """Give a share the loose ones of later connections, before it commits, or rolls back to an entry."""
-        loose = {share for share in self.open_shares if share.loose_number > number}
+        loose = {share for share in self.open_shares if share.loose_number > number and not share.is_aborted}
         for index, share in enumerate(self._entries if loose else ()):
             if share in loose and share.connection() is None:
                 self._entries[index], heir.index = heir, index if heir.index is None else min(index, heir.index)

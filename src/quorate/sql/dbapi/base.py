@@ -71,6 +71,9 @@ class BaseConnection(sqlite3.Connection):
         if self._driver is not None:
             self._driver.space.own_words.add(name.lower())
 
+    def _after_failure(self, error: BaseException) -> None:
+        """Do nothing. It is called with the error that a cursor is about to raise."""
+
     def _may_repeat(self, error: BaseException) -> bool:
         """Return False. A subclass can remove the cause for which a statement has not begun, and return True."""
         return False

@@ -267,7 +267,10 @@ class Cursor(sqlite3.Cursor):
             raise OperationalError(
                 f"Could not decode to UTF-8 column {names} with text '{text}'; select it with CAST(... AS BLOB)"
             ) from None
-        self.connection._raise(error)
+        try:
+            self.connection._raise(error)
+        finally:
+            self.connection._after_failure(error)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         """Run one statement that writes for each item. Rows that it returns are dropped."""

@@ -22,6 +22,7 @@ from quorate.sql.databases.errors import ended
 from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
+from quorate.sql.typed.cluster_time import LocalMoment, cluster_time_ns, local_moment
 from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
@@ -84,8 +85,11 @@ class ConnectionFunctions:
             connect,
         )
         self._driver: Callable[[], Driver | None] = type(None) if driver is None else weakref.ref(driver)
-        self._wall_ns = session.store.pages.db.executor.env.clock.wall_ns
-        self._statement_ns = self._transaction_ns = 0
+        self.has_cluster_time = False
+        self._statement_start: LocalMoment | None = None
+        self._transaction_start: LocalMoment | None = None
+        # The cluster's times at those two, which a new comparison of the clocks must not change.
+        self._start_times_ns: dict[LocalMoment, int] = {}
         # The results of the calls in this statement, those that the current run has not used yet, and that run.
         self._results: dict[_CallKey, list[Any]] = {}
         self._unused: dict[_CallKey, list[Any]] = {}
@@ -99,9 +103,12 @@ class ConnectionFunctions:
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
         register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
-        register("pg_now", lambda *_: self._time(self._transaction_ns), 0, deterministic=True)
+        register("pg_now", lambda *_: self._time(self._transaction_start), 0, deterministic=True)
         register(
-            "pg_statement_time", self._recorded("time", lambda: self._time(self._statement_ns)), 0, deterministic=True
+            "pg_statement_time",
+            self._recorded("time", lambda: self._time(self._statement_start)),
+            0,
+            deterministic=True,
         )
         configuration = self._recorded("configuration", lambda: self.settings.search_configuration)
         register("pg_search_configuration", configuration, 0, deterministic=True)
@@ -160,8 +167,14 @@ class ConnectionFunctions:
         finally:
             self._inherited = {}
 
-    def _time(self, wall_ns: int = 0) -> Any:
-        return library.encode(_EPOCH + timedelta(microseconds=(wall_ns or self._wall_ns()) // 1000))
+    def _time(self, start: LocalMoment | None = None) -> Any:
+        moment = start or local_moment(self._session)
+        time_ns = moment.wall_ns
+        if self.has_cluster_time:
+            time_ns = self._start_times_ns.get(moment) or cluster_time_ns(self._session, moment)
+            if start is not None:
+                self._start_times_ns[start] = time_ns
+        return library.encode(_EPOCH + timedelta(microseconds=time_ns // 1000))
 
     def _sleep(self, span_s: float) -> str:
         clock = _required(self._driver, "pauses").clock
@@ -187,11 +200,11 @@ class ConnectionFunctions:
 
     def begin_statement(self, driver: Driver) -> None:
         """See `Companion`."""
-        self._statement_ns = self._wall_ns()
+        self._statement_start = local_moment(self._session)
         self._results = self._inherited
         self._inherited = {}
         self._run = _NO_RUN
-        self._transaction_ns = self._transaction_ns or self._statement_ns
+        self._transaction_start = self._transaction_start or self._statement_start
         self.settings.apply()
         if self.locks.has_lost_any():
             driver.abandon(why := "the connection has lost its advisory locks, because it could not renew them in time")
@@ -206,7 +219,8 @@ class ConnectionFunctions:
 
     def end_transaction(self) -> None:
         """See `Companion`."""
-        self._transaction_ns = 0
+        self._transaction_start = None
+        self._start_times_ns.clear()
         self._effects.clear()
         self.settings.apply()
         self.locks.end_transaction()
@@ -259,6 +273,7 @@ class ConnectionFunctions:
 
     def _step(self, spelled: str, *position: int) -> int:
         """Run `nextval`, or `setval` for a value and whether it counts as used."""
+        self.settings.require_writable("setval()" if position else "nextval()")
         name, run = (
             Reader(spelled).table_name(),
             self._run_here if self._has_locked(sequences.TABLE) else self._run_apart,

@@ -16,6 +16,7 @@ import apsw
 
 from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
@@ -41,6 +42,12 @@ from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.transaction_commands import (
+    StrictConnection,
+    command_of,
+    refuse_if_aborted,
+    run_command,
+)
 from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType, sql_error
 
@@ -66,7 +73,7 @@ def _fail_for_later_row() -> None:
     raise not_serializable("another transaction has added a conflicting row")
 
 
-class TypedConnection(ScriptConnection, Protocol):
+class TypedConnection(ScriptConnection, StrictConnection, Protocol):
     """What this needs of the connection."""
 
     _type_hints: Hints | None
@@ -77,7 +84,6 @@ class TypedConnection(ScriptConnection, Protocol):
 
     def _using(self) -> contextlib.AbstractContextManager[apsw.Connection]: ...
     def _statement(self, sql: str) -> Statement: ...
-    def _run(self, sql: str) -> None: ...
 
 
 class TypedDriver:
@@ -159,6 +165,8 @@ class TypedDriver:
             return sql_error("54001", "the statement is nested too deeply")
         if isinstance(error, apsw.SQLError) and (found := _UNKNOWN_NAME.fullmatch(str(error))):
             return sql_error("42883" if found[1] == "function" else "42704", f"{found[1]} {found[2]} does not exist")
+        if self._connection._is_strict and isinstance(error, apsw.SQLError) and str(error).endswith(": syntax error"):
+            return sql_error("42601", str(error))
         schema = self._known() or self._own
         result = translated(error, schema.catalog if schema else Catalog([]))
         if self._own and getattr(result, "sqlstate", "") == "23503" and not getattr(result, "constraint_name", ""):
@@ -189,6 +197,8 @@ class TypedDriver:
         check_text(self._space.engine, sql, ProgrammingError)
         statements = plain_statements(sql) or (PlainStatement("", ""),)
         self._connection._watch.start(statements[0].text)
+        if self._connection._is_strict:
+            refuse_if_aborted(self._connection, statements[0])
         return statements
 
     def _execute_whole(self, plain: PlainStatement) -> Outcome:
@@ -203,6 +213,13 @@ class TypedDriver:
         if verb in COMPILED_VERBS:
             parsed = parse(sql)
             return self._run_compiled(parsed, [parsed.bind(parameters)])
+        if self._connection._is_strict and (command := command_of(plain)):
+            run_command(self._connection, self._settings, command)
+            if command.verb == "rollback to":
+                self.release_undone_locks()
+            return Outcome((), ())
+        if verb in _DEFINITIONS:
+            self._settings.require_writable(verb.upper())
         if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
             if parameters:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
@@ -226,12 +243,19 @@ class TypedDriver:
         statement = self._connection._statements.get(sql) or self._connection._statement(sql)
         outcome = self.driver.execute(self._connection, statement, bindable(parameters))
         if verb == "rollback" and self.driver.tx and self.driver.tx.savepoints:
-            self._advisory_locks.roll_back_to(self.driver.tx.savepoints[-1])
+            self.release_undone_locks()
         return outcome
 
     def _run_setting(self, sql: str) -> Outcome:
         self._space.finish_queries()
         return run_setting(self._settings, sql)
+
+    def release_undone_locks(self) -> None:
+        """Give up the advisory locks that the transaction has taken since its last savepoint, or else all."""
+        if self.driver.tx and self.driver.tx.savepoints:
+            self._advisory_locks.roll_back_to(self.driver.tx.savepoints[-1])
+        else:
+            self._advisory_locks.end_transaction()
 
     def execute_many(self, sql: str, items: Iterable[Any]) -> int:
         """Run a statement for each item, and return the number of rows that it has changed or found."""
@@ -289,6 +313,10 @@ class TypedDriver:
 
     def _run_prepared(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
         statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]
+        if (kind := kind_of(statement)) is StatementKind.LOCKING:
+            self._settings.require_writable("SELECT FOR UPDATE")
+        elif kind is StatementKind.WRITE:
+            self._settings.require_writable(statement.verb.upper())
         if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
             statement, given = Statement(self._space.engine, short[0]), [short[1]]
             statement.has_effects = prepared.statement.has_effects

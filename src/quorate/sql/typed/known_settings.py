@@ -143,8 +143,8 @@ _ALL: Final = (
     KnownSetting("client_min_messages", "notice", partial(_one_of, _MESSAGE_LEVELS)),
     KnownSetting("default_transaction_isolation", "", _level),
     KnownSetting("transaction_isolation", "", _level),
-    _limited("default_transaction_read_only", "off"),
-    _limited("transaction_read_only", "off"),
+    KnownSetting("default_transaction_read_only", "off", _truth),
+    KnownSetting("transaction_read_only", "off", _truth),
     # These have only the values that describe what happens anyway.
     KnownSetting("client_encoding", "UTF8", _encoding),
     KnownSetting("DateStyle", "ISO, MDY", _date_style),

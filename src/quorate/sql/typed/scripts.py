@@ -3,7 +3,7 @@
 BEGIN, COMMIT and ROLLBACK divide a script into blocks. Outside of a transaction, a block begins one. The end of the
 text commits it, an error rolls it back, and BEGIN turns it into an ordinary transaction.
 
-Inside a transaction, an error undoes the block. PostgreSQL would refuse to commit that transaction. Ours stays usable,
+Inside a transaction, an error undoes the block. Unless the connection is strict, the transaction stays usable,
 and must not commit half of a script.
 
 PostgreSQL refuses VACUUM in a script, but released programs have it. It ends a part, which runs like a whole script.
@@ -24,6 +24,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.transaction_commands import command_of
 
 _CONTROL_VERBS: Final = ("begin", "start", "commit", "end", "rollback", "savepoint", "release")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
@@ -36,15 +37,12 @@ _NOTHING: Final = Outcome((), ())
 class ScriptConnection(Driven, Protocol):
     """What a script needs of its connection."""
 
+    _is_strict: bool
+
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
         ...
-
-
-def _control(statement: PlainStatement) -> str:
-    """Return `Control.verb`, or the empty text for a statement that is not about transactions."""
-    return control_of(statement.text).verb if statement.verb in _CONTROL_VERBS else ""
 
 
 def _locks_rows(statement: PlainStatement) -> bool:
@@ -56,10 +54,6 @@ def _locks_rows(statement: PlainStatement) -> bool:
 
 def _is_set_local(statement: PlainStatement) -> bool:
     return statement.verb == "set" and Reader(statement.text).has("set local")
-
-
-def _runs_outside(statement: PlainStatement) -> bool:
-    return not _control(statement) and not needs_transaction(statement.text)
 
 
 @dataclass
@@ -84,15 +78,25 @@ class ScriptRun:
                 start = end
         return self._run_part(statements[start:])
 
+    def _control(self, statement: PlainStatement) -> str:
+        """Return the verb of a statement about transactions, or the empty text for any other."""
+        if self.connection._is_strict:
+            command = command_of(statement)
+            return command.verb if command else ""
+        return control_of(statement.text).verb if statement.verb in _CONTROL_VERBS else ""
+
+    def _runs_outside(self, statement: PlainStatement) -> bool:
+        return not self._control(statement) and not needs_transaction(statement.text)
+
     def _run_part(self, statements: Sequence[PlainStatement]) -> Outcome:
         start = 0
-        for place, control in enumerate(map(_control, statements)):
+        for place, control in enumerate(map(self._control, statements)):
             if control in ("begin", "commit", "rollback"):
                 self._run_block(statements[start:place], statements[place])
                 start = place + 1
         # VACUUM and most pragmas cannot be part of a transaction. At the end of a part, they follow its commit.
         end = len(statements)
-        while end > start and _runs_outside(statements[end - 1]):
+        while end > start and self._runs_outside(statements[end - 1]):
             end -= 1
         outcome = self._run_block(statements[start:end], None)
         return self._run_each(statements[end:], outcome)
@@ -103,18 +107,18 @@ class ScriptRun:
         return outcome
 
     def _run_block(self, block: Sequence[PlainStatement], ending: PlainStatement | None) -> Outcome:
-        start = next((at for at, one in enumerate(block) if not _runs_outside(one)), len(block))
+        start = next((at for at, one in enumerate(block) if not self._runs_outside(one)), len(block))
         self._run_each(block[:start])
         block = block[start:]
         if ending is None and any(_locks_rows(one) or _is_set_local(one) for one in block):
             # Without autocommit, these begin a transaction that the application ends.
             self.connection._before_driven(is_write=True, is_rows=True)
         # `as_one` suffices unless the script controls the transaction. As in SQLite, SAVEPOINT begins one itself.
-        is_controlled = ending is not None or any(map(_control, block))
+        is_controlled = ending is not None or any(map(self._control, block))
         if block and is_controlled and block[0].verb != "savepoint" and not self.connection.in_transaction:
             return self._run_in_new_transaction(block, ending or _COMMIT)
         outcome = _NOTHING
-        for control, group in groupby(block, _control):
+        for control, group in groupby(block, self._control):
             with contextlib.nullcontext() if control else self.as_one():
                 outcome = self._run_each(list(group))
         if ending is not None and not self._is_redundant(ending):
@@ -123,12 +127,14 @@ class ScriptRun:
 
     def _is_redundant(self, ending: PlainStatement) -> bool:
         """Return whether PostgreSQL would only warn that there is a transaction already, or that there is none."""
-        if _control(ending) == "begin":
+        if self.connection._is_strict:  # it has that rule itself
+            return False
+        if self._control(ending) == "begin":
             return self.connection.in_transaction and not control_of(ending.text).level
         return not self.connection.in_transaction
 
     def _run_in_new_transaction(self, block: Sequence[PlainStatement], ending: PlainStatement) -> Outcome:
-        stays_open = _control(ending) == "begin"
+        stays_open = self._control(ending) == "begin"
         self.execute(ending if stays_open else _BEGIN)
         try:
             outcome = self._run_each(block)

@@ -15,6 +15,7 @@ from quorate.sqlvalues import DEFAULT_CONFIGURATION, sql_error, zone_of_setting
 _OWN_NAME: Final = re.compile(r"[^\W\d][\w$]*+(?:\.[^\W\d][\w$]*+)++")
 _OWN_COUNT_MAX: Final = 1_000
 _DEFAULT_LEVEL: Final = "default_transaction_isolation"
+_DEFAULT_READ_ONLY: Final = "default_transaction_read_only"
 _OF_TRANSACTION: Final = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 
 
@@ -64,6 +65,21 @@ class SessionSettings:
             return zone_of_setting(self._applied["timezone"])
         return self.zone_of_connection
 
+    @property
+    def is_read_only(self) -> bool:
+        """Whether the open transaction, or else the next one, may not write."""
+        if not self._is_used:
+            return False
+        self.apply()
+        # A default that the open transaction has set concerns only later ones.
+        default = self._driver().settings.get(_DEFAULT_READ_ONLY) or self._initial.get(_DEFAULT_READ_ONLY)
+        return self._applied.get("transaction_read_only", default) == "on"
+
+    def require_writable(self, what: str) -> None:
+        """Raise PostgreSQL's error in a read-only transaction."""
+        if self.is_read_only:
+            raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
+
     def apply(self) -> None:
         """Follow the settings, which a commit or a rollback may have changed."""
         if not self._is_used:
@@ -111,6 +127,8 @@ class SessionSettings:
             return span_text(self._driver().clock.timeout_s or STATEMENT_S)
         if name == IDLE_TIMEOUT:
             return span_text(self._driver().idle_timeout_s or math.inf)
+        if name == "transaction_read_only":
+            return "on" if self.is_read_only else "off"
         if name == "transaction_isolation":
             return (self._driver().tx or self._driver()).level
         return self._driver().level if name == _DEFAULT_LEVEL else ""
@@ -163,6 +181,8 @@ class SessionSettings:
             if driver.tx.has_snapshot and level != driver.tx.level:
                 raise sql_error("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
             driver.tx.level = level
+        elif name == "transaction_read_only" and value != "on" and self.is_read_only and driver.tx.has_snapshot:
+            raise sql_error("25001", "transaction read-write mode must be set before any query")
         else:
             # Every statement reads the list, so it must not grow with each repetition since the last savepoint.
             changes = driver.tx.settings
