@@ -17,6 +17,7 @@ CREATE TABLE a (id int PRIMARY KEY, g int, n numeric(6, 2), name text);
 CREATE TABLE b (id int PRIMARY KEY, g int, w int);
 CREATE VIEW numbered AS SELECT id, nextval('s') AS x FROM a;
 CREATE VIEW over_numbered AS SELECT id FROM numbered;
+CREATE VIEW united AS SELECT id FROM a UNION ALL SELECT id FROM b;
 INSERT INTO a VALUES (1, 1, 10, 'elm'), (2, 2, 9.5, 'Birch'), (3, 1, -1, 'ash'),
   (4, 2, 100, 'Fir'), (5, NULL, NULL, 'cedar');
 INSERT INTO b VALUES (1, 2, 5), (2, 2, 50), (7, 1, NULL)
@@ -83,6 +84,17 @@ def test_a_volatile_function_runs_as_in_postgresql(sql, peer, text):
         "SELECT lag(nextval('s')) OVER (ORDER BY name) FROM a",
         "SELECT 0 < ANY (SELECT nextval('s') FROM a)",
         "SELECT nextval('s'), random() FROM a ORDER BY 2 LIMIT 1 FOR UPDATE",
+        "SELECT * FROM (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) AS q WHERE r <= 2",
+        "SELECT * FROM (SELECT nextval('s'), rank() OVER (PARTITION BY g ORDER BY id) FROM a) AS q WHERE 1 = rank",
+        "SELECT * FROM (SELECT * FROM (SELECT row_number() OVER () FROM numbered) p (r)) q WHERE r BETWEEN 1 AND 2",
+        "WITH c AS (SELECT * FROM numbered), d AS (SELECT row_number() OVER () r FROM c) SELECT r FROM d WHERE r < 2",
+        "WITH c AS (SELECT * FROM numbered) (SELECT x FROM c LIMIT 1) UNION (SELECT x FROM c LIMIT 2)",
+        "WITH c AS (SELECT * FROM numbered) SELECT x FROM c UNION ALL SELECT count(*) FROM c LIMIT 1",
+        "WITH c AS (SELECT * FROM numbered), d AS (SELECT * FROM c) SELECT * FROM d, d AS e LIMIT 1",
+        "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE EXISTS (SELECT 1 FROM c WHERE c.id <= b.id)",
+        "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE id >= ANY (SELECT id FROM c)",
+        "WITH c AS (SELECT * FROM numbered) INSERT INTO b SELECT x + 10 FROM c LIMIT 1",
+        "SELECT * FROM (WITH c AS (SELECT * FROM numbered) SELECT x FROM c UNION ALL SELECT x FROM c) AS q LIMIT 1",
     ],
 )
 def test_effects_that_would_differ_are_refused_before_they_happen(sql, text):

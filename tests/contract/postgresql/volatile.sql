@@ -174,3 +174,24 @@ SELECT g FROM a INTERSECT SELECT nullif(nextval('s'), 1) FROM b INTERSECT SELECT
 SELECT * FROM numbered, (SELECT id FROM a UNION ALL SELECT id FROM b) AS u LIMIT 100
 WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM b LEFT JOIN (SELECT c.* FROM c, b) AS q ON q.id > b.id LIMIT 100
 WITH c AS (SELECT id, nextval('s') FROM a) SELECT * FROM c JOIN b ON b.id = c.id OR b.id = c.nextval + 1 LIMIT 100
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE EXISTS (SELECT 1 FROM c)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE NOT EXISTS (SELECT 1 FROM c WHERE c.id = 3)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE id = (SELECT id FROM c LIMIT 1)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id, (SELECT x FROM c WHERE id > 1 LIMIT 1) FROM b
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE id BETWEEN 0 AND (SELECT x FROM c LIMIT 1) OR w = 50
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE id IN (SELECT id FROM c LIMIT 2)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE id IN (SELECT id FROM c)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM b WHERE EXISTS (SELECT 1 FROM c WHERE c.id = b.id)
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id, (SELECT count(*) FROM c) FROM c LIMIT 2
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT * FROM c JOIN c AS d USING (id) ORDER BY id LIMIT 2
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM c LEFT JOIN (SELECT 1 AS id UNION ALL SELECT 2) AS u USING (id) LIMIT 2
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM c JOIN (SELECT 1 AS id UNION ALL SELECT 2) AS u USING (id) LIMIT 2
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT * FROM c, united LIMIT 100
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT 1 FROM c, united LIMIT 1
+WITH c AS (SELECT id, nextval('s') AS x FROM a) SELECT id FROM c JOIN b USING (id) UNION ALL SELECT 9 LIMIT 1
+SELECT 1 FROM numbered, united LIMIT 1
+SELECT id, nextval('s') FROM (SELECT id, row_number() OVER (ORDER BY id) AS r FROM a) AS q WHERE r <= 2
+SELECT * FROM (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) AS q WHERE r > 2
+SELECT * FROM (SELECT x, row_number() OVER (ORDER BY -id) AS r FROM numbered) AS q WHERE r <= 2
+WITH c AS (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) SELECT * FROM c WHERE r <= 2
+WITH c AS (SELECT nextval('s'), row_number() OVER () AS r FROM a) SELECT * FROM c WHERE r <= 2

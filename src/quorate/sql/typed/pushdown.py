@@ -8,6 +8,7 @@ from copy import deepcopy
 from dataclasses import replace
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.early_ends import refuse_bounded_window
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.restrictions import restrictions_of
 from quorate.sql.typed.scopes import Scope
@@ -55,6 +56,8 @@ def _narrowed(query: nodes.Query, conditions: list[nodes.Term], scope: Scope) ->
             return query
         return replace(query, body=replace(body, parts=[_narrowed(one, conditions, scope) for one in body.parts]))
     facts = scope.unit.facts
+    for condition in conditions:
+        refuse_bounded_window(condition, body, scope)
     moved = [inner for one in conditions if (inner := _inside(one, body, scope))]
     if not moved:
         return query

@@ -4,6 +4,7 @@ import itertools
 from collections.abc import Callable
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.early_ends import has_bounded_numbers, refuse_partial_reading
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.operands import Value, unified
 from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope, Unit
@@ -13,7 +14,7 @@ from quorate.sql.typed.sources import with_names
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
 from quorate.sql.typed.tree_search import walk
-from quorate.sql.typed.volatility import may_be_copied
+from quorate.sql.typed.volatility import is_union_all, keeps_unions_apart, may_be_copied
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
 
@@ -37,7 +38,9 @@ def compile_query(query: nodes.Query, outer: Scope, on_first: Callable[[list[Val
     if query.offset and Role.EFFECT in volatility and not locking:  # PostgreSQL also computes the rows that it skips
         rows = rows._replace(volatility=volatility).wrapped()
     # If SQLite merged a sorted query into another one, it would compute the key apart from the column.
-    needs_offset = query.offset or (query.order and volatility)
+    needs_offset = (
+        query.offset or (query.order and volatility) or (is_union_all(query.body) and keeps_unions_apart(outer.unit))
+    )
     after = rows.after
     if query.limit or needs_offset:
         after += f" LIMIT {row_count(query.limit, -1, outer)}"
@@ -78,11 +81,14 @@ def compile_common(
 
         declare((rows := compile_query(table.query, scope, declare if table.may_recurse else None)).columns)
         is_recursive = table.may_recurse and _uses_of(table, table.query)
+        is_read_once = bool(rows.volatility and query and _is_read_once(table, query, scope))
+        if Role.EFFECT in rows.volatility and not (is_read_once or rows.has_one_row):
+            refuse_partial_reading(table, _statement_around(table, query, scope.unit))
         if not rows.volatility:
             texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
         elif is_recursive:  # it may be endless
             texts.append(f"{alias} AS ({rows.text()})")
-        elif query is not None and _is_read_once(table, query, scope.unit):  # only the rows that are read are computed
+        elif query is not None and is_read_once:  # only the rows that are read are computed
             scope.unit.facts.note_mark(_uses_of(table, query)[0], Mark(rows.volatility))
             texts.append(f"{alias} AS ({rows.subquery()})")
         else:
@@ -90,21 +96,44 @@ def compile_common(
     return f"WITH {', '.join(texts)} ", scope
 
 
+def _statement_around(table: nodes.CommonTable, query: nodes.Query | None, unit: Unit) -> object:
+    """The tree of the statement lacks the tables of a view."""
+    return unit.tree if any(one is table for one in walk(unit.tree)) else query
+
+
 def _uses_of(table: nodes.CommonTable, query: nodes.Query) -> list[nodes.FromItem]:
     items = (one for one in walk(query) if isinstance(one, nodes.FromItem) and not one.schema)
     return [one for one in items if isinstance(one.origin, str) and folded(one.origin) == folded(table.name)]
 
 
-def _is_read_once(table: nodes.CommonTable, query: nodes.Query, unit: Unit) -> bool:
+def _is_read_once(table: nodes.CommonTable, query: nodes.Query, scope: Scope) -> bool:
     """Return whether a table has one use, in which SQLite passes over its rows once."""
-    uses = _uses_of(table, query)
-    if len(uses) != 1:
+    own = set(map(id, _uses_of(table, table.query))) if table.may_recurse else set()
+    uses = [one for one in _uses_of(table, query) if id(one) not in own]
+    if len(uses) != 1 or has_bounded_numbers(query):
         return False
     later = itertools.takewhile(lambda one: one is not table, reversed(query.common))
-    readers = [query, *(one.query for one in later if _uses_of(table, one.query) and _is_read_once(one, query, unit))]
+    readers = [query, *(one.query for one in later if _uses_of(table, one.query) and _is_read_once(one, query, scope))]
     is_limited = any(isinstance(one, nodes.Query) and one.limit for one in walk(query, lambda node: node is table))
-    passes_joins = is_limited and not may_be_copied(table.query, unit)
+    passes_joins = is_limited and not may_be_copied(table.query, scope.unit)
+    if folded(table.name) in scope.common:
+        _, columns = scope.common[folded(table.name)]
+        terms = (
+            one
+            for one in walk(query.body)
+            if isinstance(one, nodes.Subquery) and (one.use == "exists" or one.query.limit)
+        )
+        readers += [one.query for one in terms if _names_only(one.query, uses[0], columns)]
     return any(_streams(one, uses[0], passes_joins=passes_joins) for one in readers)
+
+
+def _names_only(query: nodes.Query, item: nodes.FromItem, columns: list[Value]) -> bool:
+    """Return whether a subquery names only the columns of its one source, and so runs once."""
+    if not isinstance(query.body, nodes.Select) or query.body.origin is not item:
+        return False
+    names = {folded(one.name) for one in with_names(columns, item.column_names)}
+    references = (one for one in walk(query) if isinstance(one, nodes.Reference))
+    return all(one.table in ("", item.alias or item.origin) and folded(one.column) in names for one in references)
 
 
 def _streams(query: nodes.Query, item: nodes.FromItem, *, passes_joins: bool) -> bool:

@@ -11,11 +11,18 @@ from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_n
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.scopes import Rows, Scope, Unit
+from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sql.typed.tree_search import walk
-from quorate.sql.typed.volatility import may_be_copied, nodes_of_view, relations_below, volatility_of_view
+from quorate.sql.typed.volatility import (
+    is_union_all,
+    keeps_unions_apart,
+    may_be_copied,
+    nodes_of_view,
+    relations_below,
+    volatility_of_view,
+)
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import INT8, sql_error
 
@@ -68,6 +75,9 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
         original = source.original
         source = Source(source.name, with_names(source.columns, origin.column_names), source.relation, source.qualifier)
         source.original = original
+    if not scope.is_joined and scope.unit.facts.is_marked(origin, Role.EFFECT):
+        # For a condition on a bare column, SQLite may read all rows into a temporary index.
+        source.columns = [one.renamed(f"(+{one.sql})") for one in source.columns]
     source.item = origin
     scope.add(source)
     return text
@@ -112,12 +122,20 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     relation, text = stored_table(item, scope)
     if relation.query and (rows := _expanded_view(item, relation, scope)):
         return _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
+    if relation.query and _is_kept_apart(relation, scope.unit):
+        rows = Rows(Source.of(relation, name, name).columns, after=f" FROM {text}{UNLIMITED}")
+        return _derived(f"({rows.text()})", rows.columns, alias, scope, is_hidden=is_hidden)
     qualifier = alias
     if is_hidden or _would_capture(item, alias, scope):
         qualifier = scope.unit.new_alias()
     if item.alias or item.schema or qualifier != alias:
         text += f" AS {quoted(qualifier)}"
     return f"{text} {item.hint}".rstrip(), Source.of(relation, alias, qualifier)
+
+
+def _is_kept_apart(view: Relation, unit: Unit) -> bool:
+    assert unit.relations is not None, "the view was found there"
+    return any(map(is_union_all, nodes_of_view(view, unit.relations))) and keeps_unions_apart(unit)
 
 
 def _would_capture(item: nodes.FromItem, alias: str, scope: Scope) -> bool:
@@ -248,7 +266,10 @@ def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
     scope.namespaces[-2:] = [_aliased(join, joined) if join.alias else joined]
     if isinstance(join.right, nodes.Join):
         right_text = f"({right_text})"
-    text = f"{left_text} {join.kind.upper()} JOIN {right_text}"
+    kind = join.kind
+    if kind == "inner" and not scope.keeps_subqueries and scope.unit.facts.is_marked(join.left, Role.EFFECT):
+        kind = "cross"  # SQLite keeps the order of these sides, so LIMIT can end the left one
+    text = f"{left_text} {kind.upper()} JOIN {right_text}"
     return f"{text} ON {' AND '.join(conditions)}" if conditions else text
 
 

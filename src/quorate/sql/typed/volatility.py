@@ -56,12 +56,34 @@ def nodes_of_source(query: str) -> tuple[object, ...]:
 
 def may_be_copied(query: nodes.Query, unit: Unit) -> bool:
     """Return whether a joined query could meet UNION ALL. SQLite then repeats it in each part of that union."""
-    others = list(walk(unit.tree, lambda node: node is query))
-    names = [folded(one.origin) for one in others if isinstance(one, nodes.FromItem) and isinstance(one.origin, str)]
+    others = _with_views(list(walk(unit.tree, lambda node: node is query)), unit)
+    return any(map(is_union_all, others)) and not keeps_unions_apart(unit)
+
+
+def is_union_all(node: object) -> bool:
+    """Return whether a node is a compound query that SQLite can merge into a join."""
+    return isinstance(node, nodes.Compound) and node.operator == "union all"
+
+
+def keeps_unions_apart(unit: Unit) -> bool:
+    """Return whether SQLite must not merge UNION ALL, because LIMIT may end a join with a source that has effects."""
+    own = list(walk(unit.tree))
+    if not any(isinstance(one, nodes.Query) and one.limit for one in own):
+        return False
+    sources = [one for one in own if isinstance(one, nodes.Join | nodes.CommonTable)]
+    calls = (one for one in _with_views(list(walk(sources)), unit) if isinstance(one, nodes.FunctionCall))
+    return any(Role.EFFECT in volatility_of(folded(one.name)) for one in calls)
+
+
+def _with_views(some: list[object], unit: Unit) -> list[object]:
+    """Return some nodes, and those of the views that they name."""
+    found = list(some)
+    common = {folded(one.name) for one in walk(unit.tree) if isinstance(one, nodes.CommonTable)}
+    names = [folded(one.origin) for one in some if isinstance(one, nodes.FromItem) and isinstance(one.origin, str)]
     for name in names:
-        if unit.relations and (view := unit.relations.relation(name)):
-            others += nodes_of_view(view, unit.relations)
-    return any(isinstance(one, nodes.Compound) and one.operator == "union all" for one in others)
+        if unit.relations and name not in common and (view := unit.relations.relation(name)):
+            found += nodes_of_view(view, unit.relations)
+    return found
 
 
 def unsafe_operands(term: nodes.Term, scope: Scope) -> list[nodes.Term]:

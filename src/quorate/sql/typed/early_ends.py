@@ -1,0 +1,154 @@
+"""Refuses the queries in which PostgreSQL would stop reading rows with effects, and SQLite would compute them all."""
+
+from collections.abc import Iterator
+from enum import Enum
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.calls import role_of
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sqlcore import folded
+
+# PostgreSQL knows that these only grow, so it ends a partition at the first row above a bound.
+_GROWING: Final = ("row_number", "rank", "dense_rank", "count")
+
+
+class _Demand(Enum):
+    """How many of its rows PostgreSQL takes from a query."""
+
+    ALL = "all"
+    SOME = "some"
+
+
+def refuse_partial_reading(table: nodes.CommonTable, statement: object) -> None:
+    """Raise an error for a table of WITH that will be computed whole, if no use of it needs all rows."""
+    if _demand_for(table, statement) is _Demand.SOME:
+        raise unsupported(
+            f'reading only some rows of "{table.name}", which has a function with effects, in this way',
+            "select the rows first, and call the function in the outer query",
+        )
+
+
+def _demand_for(table: nodes.CommonTable, statement: object) -> _Demand | None:
+    demands = set(_demands(statement, _Demand.ALL, table, statement))
+    return next((one for one in _Demand if one in demands), None)
+
+
+def _demands(node: object, demand: _Demand, table: nodes.CommonTable, statement: object) -> Iterator[_Demand]:
+    """Yield what each use of a table below a node reads. A use that may never run cannot prove that all is read."""
+    certain = children_of(node)
+    optional: list[object] = []
+    match node:
+        case nodes.FromItem(str(name), "") if folded(name) == folded(table.name):
+            yield demand
+        case nodes.CommonTable():
+            order = [id(one) for one in walk(statement)]
+            is_later = order.index(id(node)) > order.index(id(table))
+            if not is_later or (own := _demand_for(node, statement)) is None:
+                return
+            demand = own
+        case nodes.Query() if _reads_all(node):
+            demand = _Demand.ALL
+        case nodes.Query() if node.limit or _has_bounded_numbers(node, statement):
+            demand = _Demand.SOME
+        case nodes.Compound(_, [first, *others]) if demand is _Demand.SOME:
+            certain = [first]
+            optional = [others]
+        case nodes.Quantified(_, left, nodes.Subquery(query, "value")) if not node.is_membership:
+            certain = [left, query]
+            demand = _Demand.SOME
+        case nodes.Subquery(query, "exists") if not _is_join(query):
+            certain = [query.common, query.body]  # its order is ignored
+            demand = _Demand.ALL if _has_aggregate(query.body) else _Demand.SOME
+        case nodes.Subquery():
+            demand = _Demand.ALL
+        case nodes.Case() | nodes.Operation("and" | "or") | nodes.FunctionCall("coalesce"):
+            optional = certain
+            certain = []
+    for child in certain:
+        yield from _demands(child, demand, table, statement)
+    if optional and _Demand.SOME in _demands(optional, demand, table, statement):
+        yield _Demand.SOME
+
+
+def _own_calls(body: object) -> list[nodes.FunctionCall]:
+    found = walk(body, lambda node: isinstance(node, nodes.Query))
+    return [one for one in found if isinstance(one, nodes.FunctionCall)]
+
+
+def _has_aggregate(body: object) -> bool:
+    names = [folded(one.name) for one in _own_calls(body)]
+    return any(one in ("count", "min", "max") or role_of(one) == "aggregate" for one in names)
+
+
+def _reads_all(query: nodes.Query) -> bool:
+    """Return whether a query reads all its input before it returns a row."""
+    body = query.body
+    if isinstance(body, nodes.Select):
+        sorts = any(one.window and (one.window.order or one.window.partition) for one in _own_calls(body))
+        return bool(query.order or sorts or body.group or body.is_distinct or body.distinct_on or _has_aggregate(body))
+    return bool(query.order) or (isinstance(body, nodes.Compound) and body.operator != "union all")
+
+
+def _is_join(query: nodes.Query) -> bool:
+    """Return whether EXISTS compares two tables for equality, which PostgreSQL does with a hash table of all rows."""
+    if isinstance(query.body, nodes.Select) and query.body.where:
+        for condition in nodes.conjuncts_of(query.body.where):
+            match condition:
+                case nodes.Operation("=", [nodes.Reference(first), nodes.Reference(second)]) if first != second:
+                    return True
+    return False
+
+
+def _bounded_columns(condition: object) -> Iterator[nodes.Reference]:
+    """Yield the column for which a condition gives an upper bound that no row changes."""
+    if isinstance(condition, nodes.Operation) and len(condition.operands) == 2:
+        left, right = condition.operands
+        for column, bound, operators in ((left, right, ("<", "<=", "=")), (right, left, (">", ">=", "="))):
+            is_fixed = not any(isinstance(one, nodes.Reference) for one in walk(bound))
+            if isinstance(column, nodes.Reference) and condition.name in operators and is_fixed:
+                yield column
+
+
+def _growing_window(term: nodes.Term, select: nodes.Select) -> nodes.Window | None:
+    if not isinstance(term, nodes.FunctionCall) or term.window is None or folded(term.name) not in _GROWING:
+        return None
+    window = term.window
+    base = select.windows.get(window.base, window)
+    return nodes.Window(partition=base.partition, order=window.order or base.order)
+
+
+def _has_bounded_numbers(query: nodes.Query, statement: object) -> bool:
+    """Return whether a query numbers its rows, and some condition has a bound for a column of that name."""
+    select = query.body
+    if not isinstance(select, nodes.Select) or query is statement:
+        return False
+    names = {alias or "row_number" for term, alias in select.items if _growing_window(term, select)}
+    return any(column.column in names for node in walk(statement) for column in _bounded_columns(node))
+
+
+def has_bounded_numbers(statement: object) -> bool:
+    """Return whether a bound on a window function can end some query of a statement."""
+    queries = (one for one in walk(statement) if isinstance(one, nodes.Query) and not _reads_all(one))
+    return any(_has_bounded_numbers(one, statement) for one in queries)
+
+
+def refuse_bounded_window(condition: nodes.Term, select: nodes.Select, scope: Scope) -> None:
+    """Raise an error if a condition on the result of a compiled SELECT makes PostgreSQL skip some of its effects."""
+    facts = scope.unit.facts
+    for column in _bounded_columns(condition):
+        place = facts.mark(column).origins[0].place
+        assert place is not None, "a subquery has no hidden columns"
+        window = _growing_window(scope.unit.outputs[id(select)][place].term, select)
+        if window is None:
+            continue
+        has_sorted_input = any(isinstance(one, nodes.Query) and one.order for one in walk(select.origin))
+        reads_all = window.partition or (window.order and not has_sorted_input)
+        if facts.has(select.items if reads_all else select, Role.EFFECT):
+            raise unsupported(
+                f'a function with effects below a filter on the window function "{column.column}"',
+                "call it in the query that has the filter",
+            )
