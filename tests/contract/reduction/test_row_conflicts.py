@@ -30,9 +30,8 @@ class AllOrders:
         self.ready = {}
         self.answers = {}
         self.outcomes = {}
-        if database.name == "postgresql":
-            for connection in database.connections.values():
-                connection.execute("SET lock_timeout = '5ms'")
+        for connection in database.connections.values():
+            connection.execute("SET lock_timeout = '5ms'")
         beginnings = [()]
         for beginning in beginnings:
             order = self.record(beginning)
@@ -117,12 +116,7 @@ class AllOrders:
 def test_generated_programs_lose_no_outcome(database):
     run_count = order_count = 0
     for seed in range(sized(quick=3, soak=60)):
-        program = generate(seed)
-        if database.name == "quorate":
-            # On a slow machine its lock timeout can expire without a holder. So here no statement has to wait, and
-            # its transactions are left to `test_whole_races.py`, whose clock is simulated.
-            program = {name: Request(request.statements) for name, request in program.items()}
-        orders = AllOrders(database, program)
+        orders = AllOrders(database, generate(seed))
         for limit in (None, 1, 2):
             assert not orders.missed(limit), (seed, limit, orders.program)
         run_count += len(list(orders.searched()))

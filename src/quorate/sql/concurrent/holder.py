@@ -21,7 +21,7 @@ from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_seri
 from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
-from quorate.sql.databases.turn import Busy
+from quorate.sql.databases.turn import WAIT_S_MIN, Busy
 from quorate.sqlcore import TAG_BYTES, Head, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
@@ -150,6 +150,7 @@ class LockHolder(Attendee):
             left_ns = min(began + timeout_s * SECOND, clock.deadline_ns) - now
             request.wait_ms = int(min(max(left_ns / 1e6 + 1, 10), messages.WAIT_MS_MAX))
             self.heard_until_ns = now + _ANSWER_WITHIN
+            is_releasing = self._session.store.writers.is_releasing
             answer = self._send(request)
             self.heard_until_ns = clock.now() + int(BEAT_S * SECOND)
             if answer.verdict is not _Verdict.WAITING:
@@ -160,8 +161,7 @@ class LockHolder(Attendee):
             clock.check(f"; it waited for {awaited}")
             if timeout_s == math.inf and now - began >= DEADLOCK_AFTER_S * SECOND and clock.may_hide_deadlock():
                 raise possible_deadlock(f"waited {DEADLOCK_AFTER_S:g} s for {awaited}")
-            is_brief = not answer.holder or messages.COMMIT in answer.busy
-            if now - began >= max(timeout_s * SECOND, _START_FOR * is_brief):
+            if now - began >= max(timeout_s * SECOND, _shortest_wait_ns(answer, is_releasing=is_releasing)):
                 raise lock_timeout(f"waited {timeout_s:g} s (timeout) for {awaited}")
         if answer.verdict is _Verdict.ENDED:
             self.refusal = ENDED_BY_OPERATOR
@@ -268,6 +268,14 @@ class LockHolder(Attendee):
         assert {key for key, _before in self.trail} == self.held.keys(), "the trail has exactly the held keys"
         assert all(before < self.held[key] for key, before in self.trail), "each step of the trail raises a mode"
         assert all(self.held.get(key) == messages.WRITE for key in self.untold), "a written row is locked"
+
+
+def _shortest_wait_ns(answer: messages.LockAnswer, *, is_releasing: bool) -> int:
+    """Return how long a wait may last without a rival. The turn is released only after its transaction has ended."""
+    is_for_turn = messages.DATABASE in answer.busy
+    if not answer.holder or messages.COMMIT in answer.busy or (is_for_turn and is_releasing):
+        return _START_FOR
+    return seconds(WAIT_S_MIN) if is_for_turn else 0
 
 
 def in_parts(keys: messages.Keys) -> list[messages.Keys]:

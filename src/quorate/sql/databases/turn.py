@@ -29,6 +29,8 @@ _WATCH_S: Final = 2.0
 _RELEASE_S_MAX: Final = 2.0
 # Another client keeps the turn for a moment after its commit. That must not fail a writer without a timeout.
 WAIT_S_MIN: Final = 0.2
+# An idle holder needs a few logged commands to pass the turn on, which can take longer than that in a slow cluster.
+_HANDOVER_COMMAND_COUNT: Final = 5
 
 
 class Busy(Overloaded):
@@ -116,13 +118,16 @@ class Turn:
 
     async def take(self, previous: "Turn | None", timeout_s: float) -> Head:
         """End the previous turn, wait for this one, and return the current version. Raise Busy."""
+        now = asyncio.get_running_loop().time
+        began_s = now()
         try:
             is_held, head = await repeated(self._db, partial(self._ask, previous))
         finally:
             if previous is not None:
                 previous.end()
         if not is_held:
-            await self._wait(timeout_s)
+            handover_s = min(_HANDOVER_COMMAND_COUNT * (now() - began_s), _RELEASE_S_MAX)
+            await self._wait(max(timeout_s, handover_s))
         return head if is_held and head is not None else await self._pages.read_head()
 
     async def _ask(self, previous: "Turn | None") -> tuple[bool, Head | None]:

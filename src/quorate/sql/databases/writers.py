@@ -130,6 +130,11 @@ class Writers:
         return self._owner
 
     @property
+    def is_releasing(self) -> bool:
+        """Whether the client may still have the turn of a transaction that has ended. Any thread may read this."""
+        return self._owner is None and (self._turn is not None or bool(self._pages.db.releases))
+
+    @property
     def _pause_ns(self) -> int:
         return max(_PAUSE_NS_MIN, self._commit_ns // 2)
 
