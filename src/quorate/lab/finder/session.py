@@ -3,7 +3,7 @@
 import sys
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 import pytest
@@ -13,8 +13,6 @@ from quorate.lab.finder.findings import add_accepted, read_accepted, sightings_o
 from quorate.lab.finder.plans import KINDS, Ending, RerunFailed, SearchPlan, SearchResult, Target, run_plan
 from quorate.lab.finder.report import sections
 from quorate.lab.finder.watch import REQUESTS, SeenRequest, Watch
-
-_EARLIER_EFFECT: Final = "an earlier request of the test uses the network or a child process"
 
 
 def start_finder(config: pytest.Config) -> None:
@@ -101,7 +99,7 @@ class _Finder:
             for one in requests:
                 if test in self._failed_tests:
                     one.obstacle = "the test has failed"
-                if not one.obstacle and not one.follows_effect:
+                if not one.obstacle and not one.outside_effect:
                     chosen.append(one)
         left_s = self._plan.budget_s
         if terminal := self._config.pluginmanager.getplugin("terminalreporter"):
@@ -124,8 +122,8 @@ class _Finder:
             for kind in KINDS:
                 if request.obstacle:
                     self._results.append(SearchResult(target, kind, Ending.UNKNOWN, request.obstacle))
-                elif request.follows_effect:
-                    self._results.append(SearchResult(target, kind, Ending.OUTSIDE, _EARLIER_EFFECT))
+                elif request.outside_effect:
+                    self._results.append(SearchResult(target, kind, Ending.OUTSIDE, request.outside_effect))
                 elif (request.position, kind) not in done:
                     self._results.append(SearchResult(target, kind, ending, reason))
 

@@ -11,6 +11,7 @@ import pytest
 
 from quorate.lab.finder.clients import ClientRequest, watch_clients, without_ids, wrap
 from quorate.lab.finder.databases import why_not_copied
+from quorate.lab.prove.native_clients import watch_native_clients
 from quorate.lab.prove.patching import when_imported
 from quorate.lab.prove.points import has_django
 from quorate.lab.prove.statements import first_change
@@ -40,8 +41,8 @@ class SeenRequest(msgspec.Struct):
     writes: set[str] = set()
     # Whether Django empties the database after its test, and so deletes the rows of the migrations.
     is_flushed: bool = False
-    # Whether an earlier request of its test has used the network or a process, and so must not run again.
-    follows_effect: bool = False
+    # Why it must not run again, or "".
+    outside_effect: str = ""
     # Why it cannot be searched, or "".
     obstacle: str = ""
 
@@ -92,6 +93,7 @@ class Watch(Numbering):
         self._seen: list[SeenRequest] = []
         self._current: SeenRequest | None = None
         watch_clients(self)
+        watch_native_clients(self._on_native_send)
         sys.addaudithook(self._on_audit)
         when_imported("django.db.backends.utils", self._watch_django)
         when_imported("httpx", self._watch_httpx)
@@ -104,7 +106,8 @@ class Watch(Numbering):
             yield
             return
         seen = SeenRequest(self.next_position(), request.method, without_ids(request.path))
-        seen.follows_effect = self._has_effect
+        if self._has_effect:
+            seen.outside_effect = "an earlier request of the test uses the network or a child process"
         if has_django():
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
             seen.is_flushed = not any(block._from_testcase for one in wrappers for block in one.atomic_blocks)
@@ -125,6 +128,12 @@ class Watch(Numbering):
         """A plain socket does not count, because it may lead to Quorate or Redis."""
         if self._current is not None and event in _EFFECT_EVENTS:
             self._has_effect = True
+
+    def _on_native_send(self, package: str) -> None:
+        """Such a request is not even begun again, because the threads of its library may not survive a fork."""
+        if self._current is not None:
+            self._has_effect = True
+            self._current.outside_effect = f"the request uses the network through {package}"
 
     def _watch_httpx(self, httpx: Any) -> None:
         def send(real: Any, *args: object, **options: object) -> Any:

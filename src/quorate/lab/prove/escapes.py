@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Collection
 from typing import Any
 
+from quorate.lab.prove.native_clients import watch_native_clients
 from quorate.lab.prove.points import Points, has_django
 from quorate.sim import World, _running_incarnation
 
@@ -60,6 +61,17 @@ def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
         return found
 
     points.wrap(World, "find", find)
+
+
+def refuse_native_clients(points: Points) -> None:
+    """Refuse to send through a library of C. These hooks stay for the life of the process."""
+
+    def refuse(package: str) -> None:
+        if points.watcher is not None and points.watcher.is_watching():
+            points.has_outside_effect = True
+            raise points.escape(f"uses the network through {package}; replace that call with a stand-in in `outside`")
+
+    watch_native_clients(refuse)
 
 
 def refuse_files(points: Points) -> None:

@@ -29,7 +29,7 @@ from quorate.lab.campaigns import SimCluster
 from quorate.lab.prove.celery_tasks import CeleryTasks
 from quorate.lab.prove.deliveries import Delivery
 from quorate.lab.prove.django_tasks import DjangoTasks
-from quorate.lab.prove.escapes import refuse_escapes, refuse_files, refuse_shared_objects
+from quorate.lab.prove.escapes import refuse_escapes, refuse_files, refuse_native_clients, refuse_shared_objects
 from quorate.lab.prove.fixtures import Fixtures, instances
 from quorate.lab.prove.forks import Missing, NoVerdict
 from quorate.lab.prove.outcomes import Record, Stored, shift_sequences
@@ -158,7 +158,7 @@ class Stage:
         self.call("setup", load)
         self.before.update(self.servers.begin_runs())
         refuse_escapes(self.points, drivers=("psycopg", "psycopg2"))  # now the project is imported
-        for refuse in (refuse_files, refuse_shared_objects):
+        for refuse in (refuse_files, refuse_native_clients, refuse_shared_objects):
             refuse(self.points)
         entries = list(self.stored.entries)
         rows = dict(self.stored.rows)
