@@ -160,3 +160,17 @@ def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, drive
     assert "1 request: 1 held\n" in report
     assert "balance=5 instead of balance=10" in project.run("printed.py", status=1, DRIVER=driver)
     assert project.query("SELECT balance FROM account") == [(5,)]
+
+
+@pytest.mark.soak
+def test_a_race_that_shows_only_in_a_cookie_is_found_with_each_client(project):
+    report = project.run("client_suite.py", "-k", "cookie", "--find-races", status=1, DRIVER="psycopg")
+
+    assert "3 requests: 3 refuted" in report, report
+
+
+def test_a_call_of_grpc_is_counted_and_not_repeated(project):
+    report = project.run("client_suite.py::test_grpc", "--find-races", status=0, DRIVER="psycopg")
+
+    assert report.count("2 requests: 2 skipped for outside effects") == 2, report
+    assert (project.path / "charges").read_text() == "charge\n"

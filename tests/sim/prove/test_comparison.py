@@ -51,7 +51,9 @@ def compare(serial, racing, seed=0, shift=1000):
     comparison = Comparison([], FIXTURES)
     runs = [Run(f"{seed} first"), Run(f"{seed} second", delay_s=7.1, shift=shift)]
     reference = comparison.reference([run.observe(serial) for run in runs])
-    return comparison.differences(Run(seed, delay_s=300).observe(racing), reference), comparison.left_out
+    return comparison.differences(
+        Run(seed, delay_s=300).observe(racing), reference
+    ), comparison.left_out | comparison.chosen_ids
 
 
 def days(count):

@@ -61,10 +61,6 @@ def watch_clients(listener: Listener) -> None:
         when_imported(name, functools.partial(install, listener))
 
 
-def _response(status: int, headers: Any, body: bytes) -> dict[str, object]:
-    return {"status": status, "location": headers.get("Location"), "body": body}
-
-
 def _refuse_async() -> Send:
     raise NoVerdict("the requests of an asynchronous test client cannot be raced; use the synchronous one")
 
@@ -110,11 +106,7 @@ def _watch_webtest(listener: Listener, module: Any) -> None:
             twin.cookiejar = type(client.cookiejar)(client.cookiejar._policy)
             for cookie in client.cookiejar:
                 twin.cookiejar.set_cookie(cookie)
-            return functools.partial(send, twin, req.copy())
-
-        def send(twin: object, own: object) -> object:
-            response = real(twin, own, expect_errors=True)
-            return _response(response.status_int, response.headers, response.body)
+            return functools.partial(real, twin, req.copy(), expect_errors=True)
 
         with listener.around(ClientRequest(req.method, req.path, duplicate)):
             return real(client, req, *args, **options)
@@ -134,7 +126,7 @@ def _watch_werkzeug(listener: Listener, module: Any) -> None:
 
         def send(own: object) -> object:
             parts, status, headers = real(app, own, buffered=True)
-            return _response(int(status.split()[0]), headers, b"".join(parts))
+            return module.TestResponse(parts, status, headers, module.Request(own))
 
         with listener.around(ClientRequest(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)):
             return real(app, environ, *args, **options)
@@ -161,7 +153,8 @@ def _watch_starlette(listener: Listener, module: Any) -> None:
 
         def send(twin: object) -> object:
             response = real(twin, request)
-            return _response(response.status_code, response.headers, response.read())
+            response.read()
+            return response
 
         with listener.around(ClientRequest(request.method, request.url.path, duplicate)):
             return real(transport, request)

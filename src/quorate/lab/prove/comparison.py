@@ -267,6 +267,8 @@ class Comparison:
         # The names of the fields that were not compared in full, and of those that were compared by each kind of gap.
         self.left_out: set[str] = set()
         self.loose: defaultdict[str, set[str]] = defaultdict(set)
+        # The fields in which an id was renamed, although it may not come from a sequence.
+        self.chosen_ids: set[str] = set()
         self._patterns = [form for one in patterns for form in (one, f"{one}[. ]*")]
         self.is_ignored = functools.cache(lambda name: any(fnmatch.fnmatchcase(name, one) for one in self._patterns))
         self._tokens: set[str] = set()
@@ -348,8 +350,10 @@ class Comparison:
             # A process draws the same random numbers in every order. So a token that no reference has may be
             # more than chance, such as an encrypted amount.
             is_opaque = gap.kind == "token" and text not in self._tokens and not _UUID.fullmatch(text)
-            if gap.kind == "unknown" or is_opaque or (gap.kind == "unshifted id" and text != gap.text):
+            if gap.kind == "unknown" or is_opaque:
                 self.left_out.add(name)
+            elif gap.kind == "unshifted id" and text != gap.text:
+                self.chosen_ids.add(name)
             else:
                 self.loose[gap.kind].add(name)
 

@@ -18,7 +18,7 @@ _WIDTH: Final = 200
 
 
 class RacingPair(NamedTuple):
-    """A point, and a write of another actor that it has not seen."""
+    """A point, and a write of another actor that it has not seen or not expected."""
 
     # Such as "update" for a lost update, or "deadlock".
     kind: str
@@ -48,14 +48,51 @@ def _key_name(text: str) -> str:
 
 def find_race(events: Sequence[Event], subjects: Collection[str]) -> RacingPair | None:
     """Return the most likely cause of a failure. `subjects` are those in which the outcome is wrong."""
+    passed = [one for one in events if not one.remark]
+    if pair := _deadlock(events) or _failed_reread(passed, subjects):
+        return pair
+    ranked = list(_pairs(passed, subjects))
+    return max(ranked, key=lambda one: one[0])[1] if ranked else None
+
+
+def _deadlock(events: Sequence[Event]) -> RacingPair | None:
+    """Return the statement that waited for the victim of a deadlock, and that of the victim.
+
+    PostgreSQL may end the one that has waited first. Then the other one goes on within its step, and has no remark.
+    """
     for index, victim in enumerate(events):
         if victim.point.error.startswith("Deadlock") and not victim.remark:
-            others = [one for one in events[:index] if one.actor != victim.actor and one.remark]
-            others = others or [one for one in events[index:] if one.actor != victim.actor][:1]
-            if others:
-                return RacingPair("deadlock", others[-1], victim)
-    ranked = list(_pairs([one for one in events if not one.remark], subjects))
-    return max(ranked, key=lambda one: one[0])[1] if ranked else None
+            taken = [one.point for one in events[:index] if one.actor == victim.actor and not one.remark]
+            latest = {one.actor: one for one in events[:index] if one.actor != victim.actor}
+            others = [one for one in latest.values() if one.point.kind == "statement"]
+            blocked = [one for one in others if any(_common(one.point, earlier) for earlier in taken)]
+            if found := blocked or [one for one in others if one.remark] or others:
+                return RacingPair("deadlock", found[-1], victim)
+    return None
+
+
+def _failed_reread(events: Sequence[Event], subjects: Collection[str]) -> RacingPair | None:
+    """Return a query after which a request fails, if another actor has changed its row since the request used it."""
+    for end in events:
+        has_failed = end.point.text.startswith(("raises", "returns status=404", "returns status=500"))
+        if not has_failed or f"result {end.actor}" not in subjects:
+            continue
+        own = [at for at, one in enumerate(events) if one.actor == end.actor and one.point.verb in _READS + _WRITES]
+        if not own or (read := events[own[-1]]).point.verb not in _READS:
+            continue
+        for index, write in enumerate(events):
+            if write.actor == end.actor or write.point.verb not in ("update", "delete"):
+                continue
+            seen_at = _visible_at(events, index)
+            was_used = any(_common(events[at].point, write.point) for at in own if at < seen_at)
+            if was_used and seen_at < own[-1] and _common(read.point, write.point):
+                return RacingPair("reread", read, write)
+    return None
+
+
+def _visible_at(events: Sequence[Event], index: int) -> int:
+    own = (n for n in range(index, len(events)) if events[n].actor == events[index].actor)
+    return next((n for n in own if events[n].point.committed), -1)
 
 
 def explain(pair: RacingPair, events: Sequence[Event]) -> list[tuple[str, str]]:
@@ -105,12 +142,7 @@ def _common(point: Point, write: Point) -> str:
 
 def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple[tuple[bool, ...], RacingPair]]:
     """Yield each point with a write of another actor that it has not seen, ranked by the signs of a race."""
-
-    def visible_at(index: int) -> int:
-        own = (n for n in range(index, len(events)) if events[n].actor == events[index].actor)
-        return next((n for n in own if events[n].point.committed), -1)
-
-    writes = [(n, visible_at(n), one) for n, one in enumerate(events) if one.point.verb in _WRITES]
+    writes = [(n, _visible_at(events, n), one) for n, one in enumerate(events) if one.point.verb in _WRITES]
     for index, first in enumerate(events):
         own = [(seen_at, one.point) for n, seen_at, one in writes if one.actor == first.actor and n > index]
         for at, seen_at, write in writes:
@@ -171,6 +203,9 @@ class _Advice:
             is_sorted = any(one.verb == "lock" and Precautions.of(one.text).is_sorted for one in self._reader)
             example = ", also across statements" if is_sorted else ', as in one query with order_by("pk")'
             yield f"lock rows in the same order everywhere{example}"
+        elif kind == "reread":
+            yield f"expect at {self._read.line} that the row has changed or is gone since this request last used it"
+            yield "keep the row locked from its first use until this query"
         elif kind == "early":
             yield self._for_task()
         elif self._write.kind != "statement":

@@ -18,6 +18,8 @@ _SIGNED: Final = (
     re.compile(rf"(?<![\w-]){_DATA}:[0-9A-Za-z]{{6}}:{_SIGNATURE}", re.ASCII),  # django.core.signing
     # A JSON web token, whose header begins with "alg" or "typ".
     re.compile(rf"(?<![\w-])eyJ(?:hbGci|0eXAi)[\w-]++\.{_DATA}\.{_SIGNATURE}", re.ASCII),
+    # A session of Starlette, which is JSON in the standard alphabet of base64.
+    re.compile(rf"\A(?P<data>eyJ[\w+/]++=*+)\.[\w-]{{6}}\.{_SIGNATURE}", re.ASCII),
     re.compile(rf"(?<![\w-]){_DATA}\.[\w-]{{6}}\.{_SIGNATURE}", re.ASCII),  # itsdangerous, as in Flask's sessions
 )
 _PICKLE_STARTS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")

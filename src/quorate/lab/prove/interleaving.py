@@ -23,6 +23,7 @@ from quorate.common.sql_errors import Deadlock, SerializationFailure
 from quorate.kernel import MILLISECOND, SECOND
 from quorate.kernel.errors import Conflict, ConnectionLost
 from quorate.lab.prove.deliveries import Delivery
+from quorate.lab.prove.details import Details, details_of
 from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.orders import Access, Move, Order, Sleepers, still_asleep
 from quorate.lab.prove.outcomes import Outcome, Record, text_of
@@ -76,6 +77,7 @@ class Trace:
     points: list[Point] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     outcome: Outcome = field(default_factory=Counter)
+    details: set[Details] = field(default_factory=set)
     # Actor → the exception with which it has ended.
     errors: dict[str, str] = field(default_factory=dict)
     # How the invariant has failed.
@@ -231,6 +233,7 @@ class Interleaving:
             self._stage.points.visit(Point("end", text), bool)
             self.results[index] = result
             self.trace.outcome[record] += 1
+            self.trace.details.update(details_of(record.subject, result))
             if isinstance(result, BaseException):
                 self.trace.errors[actor.name] = describe(result)
                 if isinstance(result, AssertionError) and not self._plan.fault[0]:
@@ -251,6 +254,7 @@ class Interleaving:
                 if not _is_conflict(error) and not isinstance(error, Conflict):
                     self.trace.errors[actor.name] = describe(cause)
                     self.trace.outcome[Record.of("task", cause)] += 1
+                    self.trace.details.update(details_of("task", cause))
                 raise
             finally:
                 tx = work._tx if hasattr(work, "_tx") else work and attempt.tx
@@ -267,6 +271,7 @@ class Interleaving:
                 end.text = f"raises {describe(error)}"
                 self.trace.errors[actor.name] = describe(error)
                 self.trace.outcome[Record.of("task", error)] += 1
+                self.trace.details.update(details_of("task", error))
             self._stage.points.visit(end, bool)
 
     def _django_task(self, call: Callable[[], None], runner: Any) -> None:

@@ -8,7 +8,7 @@ import re
 import time
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from http.cookies import SimpleCookie
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -110,12 +110,8 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
     if isinstance(value, list | tuple | set | frozenset):
         return dict(enumerate(value if isinstance(value, list | tuple) else sorted(value, key=repr)))
     if hasattr(value, "status_code"):
-        body = (
-            getattr(value, "content", None) or getattr(value, "data", b"")
-            if getattr(value, "is_rendered", True)
-            else b""
-        )
-        parts = {"status": value.status_code, "location": getattr(value, "headers", {}).get("Location"), "body": body}
+        location = getattr(value, "headers", {}).get("Location")
+        parts = {"status": value.status_code, "location": location, "body": _body_of(value)}
         if changed := _changed_cookies(value):
             parts["cookies"] = changed
         return parts
@@ -127,21 +123,35 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
     return {name: getattr(value, name) for name in sorted(names or ()) if not name.startswith("_")}
 
 
+def _body_of(response: Any) -> object:
+    if not getattr(response, "is_rendered", True):
+        return b""
+    return getattr(response, "content", None) or getattr(response, "data", None) or getattr(response, "body", b"")
+
+
+def _cookie_values(pairs: Iterable[str]) -> dict[str, str]:
+    """`SimpleCookie` would drop all cookies if one has a value that only browsers accept."""
+    parts = (pair.strip().partition("=") for pair in pairs)
+    return {name: SimpleCookie().value_decode(text)[0] for name, _, text in parts if name}
+
+
 def _changed_cookies(response: Any) -> dict[str, str]:
-    """Read a response of Django, Flask, Starlette or httpx. To set a cookie again changes nothing for the browser."""
+    """Read a response of Django, Flask, WebTest, Starlette or httpx. To set a cookie again changes nothing."""
     if isinstance(cookies := getattr(response, "__dict__", {}).get("cookies"), SimpleCookie):
         sent = getattr(getattr(response, "wsgi_request", None), "COOKIES", {})
         return {name: one.value for name, one in cookies.items() if one.value != sent.get(name)}
     headers = getattr(response, "headers", None)
-    all_values = getattr(headers, "getlist", None) or getattr(headers, "get_list", None)
+    all_values = next(
+        (getattr(headers, one) for one in ("getlist", "get_list", "getall") if hasattr(headers, one)), None
+    )
     if all_values is None or not isinstance(lines := all_values("Set-Cookie"), list):
         return {}
-    cookies = SimpleCookie("; ".join(line.partition(";")[0] for line in lines))
+    cookies = _cookie_values(line.partition(";")[0] for line in lines)
     sent = {}
     with contextlib.suppress(AttributeError, RuntimeError):  # the response does not know its request
-        sent = {name: one.value for name, one in SimpleCookie(response.request.headers.get("Cookie", "")).items()}
+        sent = _cookie_values(response.request.headers.get("Cookie", "").split(";"))
     # Flask signs a permanent session again for each response.
-    return {name: one.value for name, one in cookies.items() if decoded(one.value) != decoded(sent.get(name, ""))}
+    return {name: text for name, text in cookies.items() if decoded(text) != decoded(sent.get(name, ""))}
 
 
 def system_records(name: str, system: object) -> Iterator[Record]:

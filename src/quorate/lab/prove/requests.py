@@ -18,6 +18,7 @@ from quorate.lab.prove.bounds import RaceSearch
 from quorate.lab.prove.card import Card, Refutation
 from quorate.lab.prove.comparison import Comparison, Observation, Reference
 from quorate.lab.prove.cures import crash_cure, explain, find_race, shown, title_of
+from quorate.lab.prove.details import Details, varying_names
 from quorate.lab.prove.fixtures import Fixtures
 from quorate.lab.prove.forks import Missing, NoVerdict, in_child
 from quorate.lab.prove.id_flow import IdFlow
@@ -189,6 +190,7 @@ class _Proof:
         self._references: dict[Order, Reference] = {}
         self._id_flow = IdFlow()
         self._left_out: set[str] = set()
+        self._details: set[Details] = set()
         self._notes: set[str] = set()
         self._has_effect, self._ending = False, ""
         # The requests, and "t" for tasks, that have failed in every run.
@@ -214,11 +216,19 @@ class _Proof:
             for kind, words in _LOOSE.items():
                 if names := self._comparison.loose[kind] - self._comparison.left_out:
                     self._notes.add(f"{words} {', '.join(sorted(names))}")
-            if names := self._comparison.left_out:
-                self._left_out.add(f"what follows from time or chance is not compared in {', '.join(sorted(names))}")
-            card._left_out += sorted(self._left_out)
+            card._left_out += sorted([*self._left_out, *self._uncompared_values()])
         card._remarks += [("note", note) for note in sorted(self._notes)]
         return card
+
+    def _uncompared_values(self) -> Iterator[str]:
+        comparison = self._comparison
+        if names := ", ".join(sorted(comparison.left_out)):
+            yield f"what follows from time or chance is not compared in {names}"
+        if names := ", ".join(sorted(comparison.chosen_ids)):
+            yield f"the numbers in {names}: the code seems to choose them, but they were renamed like ids of a sequence"
+        varying = sorted(one for one in varying_names(self._details) if not comparison.is_ignored(one))
+        if varying and self._card.kind == "race":
+            yield f"messages of exceptions and headers are not compared, and these vary: {', '.join(varying)}"
 
     def _race(self, plan: Plan | None) -> None:
         orders = RaceSearch(self._scenario.switches)
@@ -346,6 +356,7 @@ class _Proof:
         self._card.run_count += 1
         self._card.simulated_s += trace.simulated_s
         self._notes |= trace.notes
+        self._details |= trace.details
         self._left_out |= trace.left_out
         for point in trace.points:
             if point.kind == "call" and point.text.startswith(_EXPIRY_READS):
