@@ -11,5 +11,17 @@ from quorate.sqlvalues.forms import FORMS, Converter, form_of, same
 from quorate.sqlvalues.identifiers import quote_ident
 from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, configuration_named
 from quorate.sqlvalues.signatures import SIGNATURES, UNSTORABLE, Signature
-from quorate.sqlvalues.types import BOOL, DYNAMIC, FLOAT8, INT4, INT8, TEXT, UNKNOWN, SqlType, sql_error
+from quorate.sqlvalues.types import (
+    BOOL,
+    DYNAMIC,
+    EXTENSION_TYPES,
+    FLOAT8,
+    INT4,
+    INT8,
+    RECORD,
+    TEXT,
+    UNKNOWN,
+    SqlType,
+    sql_error,
+)
 from quorate.sqlvalues.zones import setting_of_zone, zone_named, zone_of_setting

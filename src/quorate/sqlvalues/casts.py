@@ -9,7 +9,7 @@ from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.types import DYNAMIC, FLOAT8, INT8, UNKNOWN, SqlType, sql_error
 
 _RANKS: Final = {"implicit": 0, "assignment": 1, "explicit": 2}
-_TEXTS: Final = ("text", "bpchar")
+_TEXTS: Final = ("text", "bpchar", "citext")
 _STORAGE_TYPES: Final = {int: INT8, float: FLOAT8, str: UNKNOWN, bytes: SqlType("bytea")}
 
 

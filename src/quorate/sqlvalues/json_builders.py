@@ -6,8 +6,10 @@ from typing import Any, Literal
 from quorate.sqlvalues.aggregates import Collector
 from quorate.sqlvalues.array_text import GAP_MAX, dumped, flattened, unpacked
 from quorate.sqlvalues.forms import form_of
+from quorate.sqlvalues.hstores import hstore_to_json
 from quorate.sqlvalues.json_queries import IS_INDEX
 from quorate.sqlvalues.json_text import keys_of, kind_of, members_of, parsed, parts_of, printed
+from quorate.sqlvalues.records import shown_fields
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -21,8 +23,13 @@ def _json_of(name: str, value: Any) -> str:
         return f"[{','.join(_json_of(name, one) for one in value)}]"
     if name == "bool":
         return "true" if value else "false"
+    if name == "hstore":
+        return hstore_to_json(value)
+    if name == "record":
+        fields = shown_fields(value, is_json=True)
+        return "{" + ",".join(f"{dumped(one.name)}:{_json_of(one.type, one.value)}" for one in fields) + "}"
     text = form_of(name).show(value)
-    if name.startswith("json") or ((name == "numeric" or isinstance(value, int | float)) and text[-1].isdigit()):
+    if name in ("json", "jsonb") or ((name == "numeric" or isinstance(value, int | float)) and text[-1].isdigit()):
         return text
     if name.startswith("timestamp"):
         text = text.replace(" ", "T", 1).replace("+00", "+00:00")
@@ -33,14 +40,14 @@ def _members(names: Iterable[str], values: Iterable[Any]) -> str:
     members = []
     pairs = zip(names, values, strict=False)
     for (name, key), value in zip(pairs, pairs, strict=True):
-        if key is None or name.startswith("json") or name.endswith("[]"):
+        if key is None or name in ("json", "jsonb", "hstore", "record") or name.endswith("[]"):
             raise sql_error("22023", "the key of a JSON object must be a scalar that is not null")
         text = _json_of(name, key)
         members.append(f"{text if text.startswith(chr(34)) else dumped(text)} : {_json_of(*value)}")
     return ", ".join(members)
 
 
-@function("to_json(any) -> json", "array_to_json(array) -> json", with_types=True)
+@function("to_json(any) -> json", "array_to_json(array) -> json", "row_to_json(record) -> json", with_types=True)
 def _to_json(types: str, value: Any) -> str:
     return _json_of(types, value)
 
@@ -69,7 +76,12 @@ def _json_of_rows(types: str, collected: str) -> str:
     names = types.split(",") * len(rows)
     pairs = zip(names, flattened(rows), strict=True)
     values = [bytes.fromhex(one) if name == "bytea" and one is not None else one for name, one in pairs]
-    return "{ " + _members(names, values) + " }" if "," in types else f"[{', '.join(map(_json_of, names, values))}]"
+    if "," in types:
+        return "{ " + _members(names, values) + " }"
+    first, *others = map(_json_of, names, values)
+    if types == "record" or types.endswith("[]"):  # each of these begins a line
+        others = [one if one == "null" else f"\n {one}" for one in others]
+    return f"[{', '.join([first, *others])}]"
 
 
 for _heading in ("_agg(any)", "_object_agg(any, any)"):

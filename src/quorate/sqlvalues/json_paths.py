@@ -9,6 +9,8 @@ from typing import Any, Final, TypeAlias
 
 from quorate.sqlvalues import patterns
 from quorate.sqlvalues.array_text import dumped
+from quorate.sqlvalues.forms import FORMS, ValueForm, add_casts
+from quorate.sqlvalues.json_path_text import path_text
 from quorate.sqlvalues.json_text import kind_of, parsed, printed
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.types import sql_error
@@ -19,7 +21,8 @@ _Accessor: TypeAlias = Callable[[Any, dict[str, Any]], Iterable[Any]]
 
 _TOKENS_MAX: Final = 300
 _TOKEN: Final = re.compile(
-    r'"(?:[^"\\]|\\.)*+"?|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|\$?[\w\x80-\U0010ffff]+|[=!<>]=|<>|&&|\|\||\*\*|\S', re.ASCII
+    r'\$?"(?:[^"\\]|\\.)*+"?|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?|\$?[\w\x80-\U0010ffff]+|[=!<>]=|<>|&&|\|\||\*\*|\S',
+    re.ASCII,
 )
 _START: Final = re.compile(r'(?s)[@$"].*|-?[0-9].*|true|false|null')
 _KEY: Final = re.compile(r'(?s)\*+|["A-Za-z_\x80-\U0010ffff].*')
@@ -134,6 +137,8 @@ class _PathReader:
                 return self._predicate(lambda names: [one is None for one in inner(names)], inner)
             return inner
         word = self._next(_START.fullmatch)
+        if word.startswith('$"'):
+            word = f"${parsed(word[1:])}"
         return lambda names: [names[word] if word[0] in "$@" else parsed(word)]
 
     def _value(self) -> _Path:
@@ -181,6 +186,16 @@ class _PathReader:
 
 
 _read: Final = lru_cache(maxsize=64)(_PathReader)
+
+
+def _parse(text: str) -> str:
+    _read(text)
+    return path_text(_TOKEN.findall(text))
+
+
+FORMS["jsonpath"] = ValueForm(_parse)
+add_casts("jsonpath", "text", "implicit")
+add_casts("text", "jsonpath", "assignment", _parse)
 
 
 def _items(text: str, path: str, variables: str = "{}", _is_silent: int = 0) -> list[Any]:

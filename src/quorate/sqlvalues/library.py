@@ -46,6 +46,8 @@ _MODULES: Final = (
     "percentiles",
     "json_builders",
     "json_paths",
+    "json_tests",
+    "caseless_texts",
     "namesakes",
     "search_headlines",
     "terms",

@@ -1,6 +1,7 @@
 """The type tsquery and its parsers. A query is a list in postfix order, so that a long one needs no recursion."""
 
 import re
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar
@@ -14,6 +15,7 @@ from quorate.sqlvalues.types import sql_error
 
 T = TypeVar("T")
 
+_ALL_BITS: Final = 2**32 - 1
 _PRIORITIES: Final = {"(": 0, "|": 1, "&": 2, "<": 3, "!": 4, "": 5}
 _TOKEN: Final = re.compile(
     rf"({QUOTED}|(?:[^{SPACES}!&|()<:'\\]|\\.)(?:[^{SPACES}!&|()<:\\]|\\.)*+)(?::([a-dA-D*]*))?"
@@ -211,3 +213,29 @@ def _tsquery_not(query: str) -> str:
 @function("numnode(tsquery) -> int4")
 def _numnode(query: str) -> int:
     return len(read_query(query))
+
+
+def _old_checksum(data: bytes) -> int:
+    """Compute PostgreSQL's "legacy" CRC-32 as a signed number. It uses the usual table from the wrong end."""
+    checksum = _ALL_BITS
+    for byte in data:
+        entry = zlib.crc32(bytes([checksum >> 24 ^ byte]), _ALL_BITS) ^ _ALL_BITS
+        checksum = (entry ^ checksum << 8) & _ALL_BITS
+    return int.from_bytes((checksum ^ _ALL_BITS).to_bytes(4), signed=True)
+
+
+def _order_of_item(item: QueryItem, *operands: bytes) -> bytes:
+    rank = bytes([("<", "|", "&", "!", "").index(item.operator)])
+    if operands:
+        return rank + b"".join(reversed(operands)) + (_ALL_BITS - item.distance).to_bytes(4)
+    lexeme = item.lexeme.encode()
+    return rank + (2**31 - 1 - _old_checksum(lexeme)).to_bytes(4) + lexeme + b"\0"
+
+
+@function()
+def _tsquery_order(query: str) -> bytes:
+    """Return bytes in the order of `CompareTSQ`. Stored columns of this type have no collation that could give it."""
+    if not (items := read_query(query)):
+        return b""
+    size = sum(len(one.lexeme.encode()) + 1 for one in items if not one.operator)
+    return len(items).to_bytes(4) + size.to_bytes(4) + reduced(items, _order_of_item)

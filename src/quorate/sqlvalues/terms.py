@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 from quorate.sqlvalues.array_text import dumped, flattened, unpacked
+from quorate.sqlvalues.hstores import hstore_to_json
 from quorate.sqlvalues.json_queries import top_keys
 from quorate.sqlvalues.json_text import parsed, printed
 from quorate.sqlvalues.search_queries import QueryItem, read_query, reduced
@@ -52,6 +53,8 @@ def _leaves(value: Any, path: str = "") -> Iterator[str]:
 @function()
 def _terms(kind: str, value: str) -> str:
     terms: Iterable[str]
+    if kind == "hstore":
+        return _terms("jsonb", hstore_to_json(value))
     if kind == "jsonb":
         terms = [*_leaves(parsed(value)), *(f"?{key}" for key in top_keys(value))]
     else:
@@ -113,9 +116,11 @@ def _ranges_of(kind: str, operator: str, query: str) -> _Ranges:
             return _any_of(_elements(query) + [""] * (operator == "<@"))
         case "jsonb", "@>" | "=":
             return _all_of(_leaves(parsed(query)))
-        case "jsonb", "?":
+        case "hstore", "@>":
+            return _ranges_of("jsonb", operator, hstore_to_json(query))
+        case "jsonb" | "hstore", "?":
             return _any_of([f"?{query}"])
-        case "jsonb", "?|" | "?&":
+        case "jsonb" | "hstore", "?|" | "?&":
             keys = [f"?{key}" for key in flattened(unpacked(query)) if key is not None]
             return _any_of(keys) if operator == "?|" else _all_of(keys)
     return None

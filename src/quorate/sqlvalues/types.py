@@ -51,6 +51,9 @@ INT8: Final = SqlType("int8")
 NUMERIC: Final = SqlType("numeric")
 FLOAT8: Final = SqlType("float8")
 TEXT: Final = SqlType("text")
+RECORD: Final = SqlType("record")
+EXTENSION_TYPES: Final = ("citext", "hstore")
+"""Each belongs to the extension of the same name."""
 
 _ERRORS: Final = {
     "0A": NotSupportedError,

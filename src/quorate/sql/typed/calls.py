@@ -52,9 +52,11 @@ _RANKINGS: Final = {
     "cume_dist": FLOAT8,
 }
 _OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
-_CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "time", "timestamptz", "uuid", "jsonb")
+_CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "time", "timestamptz", "uuid", "jsonb", "citext")
 # SQLite and PostgreSQL mean different things by these names.
 _OF_BOTH: Final = {"like": "the operator LIKE"}
+# An application may have its own functions with these names.
+_OF_HSTORE: Final = ("defined", "delete", "each", "exist", "exists_all", "exists_any", "slice", "slice_array")
 _SQLITE_OPERATORS: Final = ("+", "-", "*", "/", "%", "||", "&", "|", "<<", ">>", "->", "->>")
 _SQLITE_FUNCTIONS: Final = ("abs", "avg", "length", "round", "sum", "json_each")
 _SQLITE_AGGREGATES: Final = ("avg", "sum", "total", "group_concat", "json_group_array", "json_group_object")
@@ -65,6 +67,8 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
     names = {one.type.name for one in arguments}
     if name == "jsonb_object" and not any(one.type.is_array for one in arguments):  # SQLite's takes keys and values
         return len(arguments) > 2 or names != {UNKNOWN.name}
+    if name in _OF_HSTORE and "hstore" not in names:
+        return True
     is_open = DYNAMIC.name in names and NATIVE.issuperset(names)
     return name not in SIGNATURES or (is_open and name in (*_SQLITE_OPERATORS, *_SQLITE_FUNCTIONS))
 
@@ -72,6 +76,8 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
 def _is_cast(name: str, argument: Value) -> bool:
     if name == "json":  # SQLite's also takes numbers, and its own binary JSON
         return argument.type.name in (UNKNOWN.name, TEXT.name, "json", "jsonb")
+    if name == "hstore":
+        return argument.type.name in (UNKNOWN.name, TEXT.name, name)
     return name in _CASTS and name not in SIGNATURES
 
 
@@ -188,7 +194,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
-            raise unsupported(f"the function {name}", "ranges, hstore and geometry are not available")
+            raise unsupported(f"the function {name}", "ranges and geometry are not available")
         if name in _OF_BOTH:
             raise unsupported(f"the function {name}", f"use {_OF_BOTH[name]}")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)
@@ -244,7 +250,7 @@ def _argument(term: nodes.Term, call: nodes.FunctionCall, scope: Scope) -> Value
         for stored, column in zip(table.columns, table.shown(), strict=True):
             if not stored.is_nullable:
                 return scope.bind(term, column, owner)
-    raise unsupported(f"the whole row {term.table}.* as a value", "name its columns")
+    return scope.value(term)
 
 
 def _for_sqlite(value: Value) -> str:
@@ -260,7 +266,9 @@ def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
     return set_columns(call, scope.sets.setdefault(call.sql, scope.unit.new_alias()))[0]
 
 
-def _refuse_bytewise_array(name: str, value: Value) -> None:
+def _require_collation(name: str, value: Value) -> None:
+    if value.type.element.name == "tsquery":
+        raise unsupported(f"{name}() of tsquery", "use ORDER BY and LIMIT")
     if value.is_bytewise_array:
         raise unsupported(f'{name}() of arrays with COLLATE "C"', 'use ORDER BY and LIMIT, or COLLATE "default"')
 
@@ -272,7 +280,7 @@ def _one_of(name: str, values: list[Value]) -> Value:
         return first
     sql = f"coalesce({texts})"
     if name in ("greatest", "least"):  # SQLite's give NULL if any argument is NULL
-        _refuse_bytewise_array(name, first)
+        _require_collation(name, first)
         filled = [
             first.renamed(f"coalesce({one.sql}, {certain[0] if certain else texts})" if one.is_nullable else one.sql)
             for one in (values if name == "greatest" else reversed(values))  # of equal ones, min() returns the last
@@ -303,7 +311,7 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         if len(arguments) != 1:
             raise sql_error("42883", f"{name}() takes one argument; use greatest() or least()")
         (value,) = unified(arguments, name)
-        _refuse_bytewise_array(name, value)
+        _require_collation(name, value)
         sql = f"{name}({value.ordered}){over}"
         return Value(
             value.form.read.format(sql) if value.form and value.form.probe else sql,

@@ -14,6 +14,7 @@ from quorate.sql.typed.relations import Effects, Relation, Relations, TypedColum
 from quorate.sql.typed.scopes import MARK, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
+from quorate.sql.typed.whole_rows import refuse_rows
 from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
 
 
@@ -84,6 +85,7 @@ def compile_tree(
         text = found.subquery(names) if is_stored else found.text(names=names)
         skipped, query = (), ""
         steps = None
+    refuse_rows(columns)
     shown = [
         TypedColumn(
             one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "", is_varchar=one.is_varchar

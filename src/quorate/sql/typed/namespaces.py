@@ -37,6 +37,8 @@ class Source:
         self.original = relation
         # Whether an outer join can make its columns NULL, and whether they need its name before them.
         self.is_optional = self.needs_name = False
+        # The conditions of the outer joins that show its rows only where they match.
+        self.join_conditions: list[nodes.Term] = []
         # Its place among the sources of its query, and what FROM says about it.
         self.number = 0
         self.item: nodes.FromItem | None = None

@@ -92,6 +92,12 @@ def _as_bytes(array: Value) -> Value:
     return coerced(array.renamed(rf"replace({array.sql}, '\\', '\\\\')"), SqlType("bytea[]"), "explicit")
 
 
+def _order_of_query(value: Value) -> str:
+    if value.type.is_array:
+        raise sql_error("0A000", "the order of arrays of tsquery is not supported; cast them to text[]")
+    return f"pg_tsquery_order({value.sql})"
+
+
 def column_value(column: TypedColumn, qualifier: str) -> Value:
     """Return a column of a table that SQLite knows by some name, or by none."""
     sql = f"{quoted(qualifier)}.{quoted(column.name)}" if qualifier else quoted(column.name)
@@ -181,9 +187,18 @@ def comparable(given: Sequence[Value], operator: str) -> list[str]:
     names = {one.type.name: None for one in values}
     if (name := common_name(*names)) is None or name == "json":
         raise sql_error("42883", f"operator does not exist: {f' {operator} '.join([*names, *names][:2])}; add a CAST")
+    if (
+        "citext" in names
+        and name == TEXT.name != values[0].type.name
+        and any(one.type.name != name for one in values[1:])
+    ):
+        # PostgreSQL would ignore the case in only some of these comparisons.
+        raise sql_error("0A000", "a list of both text and citext is not supported; cast all its items to one of them")
     if name == "float4" and names.keys() - {name, UNKNOWN.name}:
         values = [coerced(one, FLOAT8) for one in values]
     values = unified(values, operator)
+    if values[0].type.element.name == "tsquery" and operator in ("<", "<=", ">", ">="):
+        return list(map(_order_of_query, values))
     if values[0].is_bytewise_array:
         is_ordering = operator in ("<", "<=", ">", ">=")
         values = [_as_bytes(one) if is_ordering else one._replace(collation="") for one in values]
@@ -221,5 +236,7 @@ def sort_key(text: str, value: Value, how: SortKey) -> str:
     """Return an item of ORDER BY. NULL is SQLite's lowest value, and another place for it can prevent an index."""
     if value.is_bytewise_array:
         text = _as_bytes(value).collated
+    elif value.type.element.name == "tsquery":
+        text = _order_of_query(value)
     nulls = " NULLS FIRST" if how.has_nulls_first else " NULLS LAST"
     return text + " DESC" * how.is_descending + nulls * (value.is_nullable and how.has_nulls_first == how.is_descending)

@@ -5,7 +5,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from quorate.sql.typed.operands import Value, common_name, is_convertible
-from quorate.sqlvalues import DYNAMIC, SIGNATURES, TEXT, UNKNOWN, Signature
+from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, SIGNATURES, TEXT, UNKNOWN, Signature
 
 _OPEN: Final = (UNKNOWN.name, DYNAMIC.name)
 _ARITHMETIC: Final = ("+", "-", "*", "/", "sum", "avg")
@@ -25,6 +25,9 @@ class Choice(NamedTuple):
 def choose(name: str, given: tuple[str, ...]) -> Choice | None:
     """Return the best form that takes some types, if any does."""
     choices = [choice for form in SIGNATURES.get(name, ()) if (choice := _bound(form, given))]
+    # The forms for the type of an extension must not win over older ones because of a literal or an untyped value.
+    absent = set(EXTENSION_TYPES).difference(given)
+    choices = [one for one in choices if absent.isdisjoint(one.signature.arguments)] or choices
     known = [one for one in given if one not in _OPEN]
     if not name[0].isalpha() and len(given) == 2 and len(known) == 1:
         choices = [one for one in choices if one.arguments == (*known, *known)] or choices

@@ -47,7 +47,7 @@ class TermIndex(NamedTuple):
     table: str
     # Returns the indexed expression, compiled for the name that SQLite has for the table in a statement.
     expression_for: Callable[[str], str]
-    # One of "tsvector", "trigram", "array" and "jsonb".
+    # One of "tsvector", "trigram", "array", "jsonb" and "hstore".
     kind: str
 
 

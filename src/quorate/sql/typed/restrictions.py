@@ -26,7 +26,7 @@ def restrictions_of(
         # An outer join adds rows with NULL for one side. If a later condition rejects those, it is an inner join.
         padded = []
         for side, kinds in ((origin.left, ("right", "full")), (origin.right, ("left", "full"))):
-            if origin.kind in kinds and not any(_rejects_null(one, _items_in(side), facts) for one in required):
+            if origin.kind in kinds and not any(rejects_null(one, _items_in(side), facts) for one in required):
                 padded.append(side)
         origin = origin.left if id(item) in _items_in(origin.left) else origin.right
         if any(side is origin for side in padded):
@@ -41,12 +41,13 @@ def _items_in(origin: nodes.FromItem | nodes.Join) -> set[int]:
     return {id(one) for one in nodes.items_of(origin)}
 
 
-def _rejects_null(condition: nodes.Term, items: set[int], facts: Facts) -> bool:
+def rejects_null(condition: nodes.Term, items: set[int], facts: Facts) -> bool:
+    """Return whether a condition cannot hold if all columns of some items are NULL."""
     match condition:
         case nodes.Operation("and", operands):
-            return any(_rejects_null(one, items, facts) for one in operands)
+            return any(rejects_null(one, items, facts) for one in operands)
         case nodes.Operation("or", operands):
-            return all(_rejects_null(one, items, facts) for one in operands)
+            return all(rejects_null(one, items, facts) for one in operands)
         case nodes.Operation("is not null", [operand]) | nodes.Quantified(left=operand, is_all=False):
             return _is_null(operand, items, facts)
     return _is_null(condition, items, facts)

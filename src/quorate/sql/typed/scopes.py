@@ -286,11 +286,8 @@ class Scope:
             sources = [one for one in scope.tables() if isinstance(one, Source) and not one.needs_name]
             yield scope, [column for one in sources for column in one.hidden(name)]
         if found := self.table(name):
-            scope, table = found
-            is_function = isinstance(table, Source) and not table.qualifier and table.relation is None
-            if not is_function or len(table.columns) > 1:
-                raise sql_error("0A000", f'the whole row "{name}" cannot be a value; name its columns')
-            yield scope, [one._replace(value=one.value._replace(name=reference.column)) for one in table.shown()]
+            row = self.value(star := nodes.Star(reference.column))
+            yield found[0], [Visible(row, self.unit.facts.mark(star).origins)]
 
     def column(self, reference: nodes.Reference) -> Value:
         """Return what a name refers to."""

@@ -262,6 +262,8 @@ def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
         sides = Scope(scope.unit, scope.outer, scope.sources[start:], outer_qualifiers=scope.outer_qualifiers)
         sides.namespaces = [left, right]
         conditions.append(compile_filter(join.condition, sides))
+    for source in {"left": scope.sources[middle:], "right": scope.sources[start:middle]}.get(join.kind, ()):
+        source.join_conditions += [join.condition] if join.condition else scope.using[id(join)]
     joined = Joined(left, right, JoinAlias(folded(join.using_alias), merged))
     scope.namespaces[-2:] = [_aliased(join, joined) if join.alias else joined]
     if isinstance(join.right, nodes.Join):

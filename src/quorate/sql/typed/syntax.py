@@ -19,18 +19,18 @@ _SPELLINGS: Final = {
     "numeric": "decimal dec",
     "float4": "real",
     "float8": "float double",
-    "text": "varchar nvarchar name regconfig jsonpath regclass clob",
+    "text": "varchar nvarchar name regconfig regclass clob",
     "bpchar": "char character nchar",
     "bytea": "blob",
     "timestamp": "datetime",
     **dict.fromkeys(("date", "time", "timestamptz", "interval", "uuid", "inet"), ""),
-    **dict.fromkeys(("json", "jsonb", "tsvector", "tsquery"), ""),
+    **dict.fromkeys(("json", "jsonb", "jsonpath", "tsvector", "tsquery", "hstore", "citext"), ""),
 }
 _TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (name, *others.split())}
 TYPE_NAMES: Final = frozenset(_TYPES)
 REFUSED_TYPES: Final = re.compile(
-    r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|hstore|geometry|geography|raster|point|line|lseg|box|path|polygon"
-    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|citext|ltree|vector"
+    r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|geometry|geography|raster|point|line|lseg|box|path|polygon"
+    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|ltree|vector"
 )
 
 
@@ -174,6 +174,12 @@ class Reader:
         if not (self.word.isascii() and self.word.isdigit()):
             raise self.error("a whole number")
         return sign * int(self.next())
+
+    def json_test(self) -> tuple[str, bool]:
+        """Read what follows IS JSON. Return the kind of document, and whether its keys must be unique."""
+        shape = self.take("value", "scalar", "array", "object") or "value"
+        keys = self.take("with unique keys", "with unique", "without unique keys", "without unique")
+        return shape, keys.startswith("with unique")
 
     def type(self) -> SqlType:
         """Read a type. A name that is not built in gives DYNAMIC, or an array of it."""

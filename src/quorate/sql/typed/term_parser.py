@@ -70,6 +70,13 @@ def refuse_bit_string(term: Term) -> None:
         raise unsupported("a bit string", r"for bytes, write CAST('\x1f' AS bytea)")
 
 
+def _leave_path_as_text(operands: list[Term]) -> None:
+    """A function reads its path in any spelling, and stored indexes have the call without a conversion."""
+    for operand in operands:
+        if isinstance(operand, nodes.Cast) and operand.type.name == "jsonpath":
+            operand.type = SqlType("text")
+
+
 def _as_one_byte(term: Term) -> nodes.Cast:
     """Convert to the internal type "char". For a letter that is the same as char(1), which schemas can store."""
     if isinstance(term, Constant) and isinstance(term.value, str) and term.value.isascii() and term.value.isalpha():
@@ -129,7 +136,10 @@ class TermParser(Reader, ABC):
 
     def _binary(self, name: str, left: Term, rank: int) -> Term:
         if not (quantifier := self.take("any (", "some (", "all (")):
-            return Operation(name, [left, self.expression(rank + 1)])
+            operands = [left, self.expression(rank + 1)]
+            if name in ("@?", "@@"):
+                _leave_path_as_text(operands)
+            return Operation(name, operands)
         right = nodes.Subquery(self.query()) if self.word in QUERY_STARTS else self.expression()
         if self.word != ")" and isinstance(right, nodes.Subquery) and right.use == "value":
             right.query = self._query_after(right.query)
@@ -142,6 +152,8 @@ class TermParser(Reader, ABC):
             return Operation("is not null" if "not" in word else "is null", [left])
         if truth := self.take("true", "false"):  # the test ends here, whatever operator follows
             return Operation(word, [left, Constant(_CONSTANTS[truth])])
+        if self.word == "json" and self.peek() != "(" and self.take("json"):
+            return _negated(Operation("pg_is_json", [left, *map(Constant, self.json_test())]), "not" in word)
         is_negated = ("not" in word) != bool(self.take("distinct from"))
         return Operation("is not" if is_negated else "is", [left, self.expression(_COMPARISON)])
 
@@ -385,6 +397,8 @@ class TermParser(Reader, ABC):
         is_distinct = self.take("distinct", "all") == "distinct"
         call = FunctionCall(name, [] if self.word == ")" else self.listed(self.expression), is_distinct, self._order())
         self.expect(")")
+        if name.startswith("jsonb_path_"):
+            _leave_path_as_text(call.arguments)
         if name in ("length", "get_bit", "set_bit") and call.arguments:
             refuse_bit_string(call.arguments[0])
         if self.take("within group ("):  # the sorted values become the last arguments

@@ -18,8 +18,9 @@ from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
+from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
 from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, DYNAMIC, INT8, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
+from quorate.sqlvalues import BOOL, DYNAMIC, INT8, RECORD, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
 _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)
@@ -150,10 +151,6 @@ def _parameter(term: nodes.Parameter, scope: Scope) -> Value:
         raise sql_error("42P02", "a definition cannot have parameters")
     kind = scope.unit.types[term.number]
     return Value(f"{MARK}{term.number}{MARK}", kind or UNKNOWN, is_nullable=kind is None)
-
-
-def _star(_term: nodes.Star, _scope: Scope) -> Value:
-    raise sql_error("42601", "syntax error: * cannot be a value")
 
 
 def _cast(term: nodes.Cast, scope: Scope) -> Value:
@@ -291,6 +288,9 @@ def _fields(term: Term, scope: Scope) -> list[Value]:
     """Return the values of a row, or a single one."""
     values = []
     for field in nodes.fields_of(term):
+        if isinstance(field, nodes.Star) and field is not term:
+            values += star_fields(field, scope)
+            continue
         value = scope.value(field)
         if _may_be_indexed(field, scope):
             value = value._replace(sql=scope.unit.inlined(value.sql))
@@ -336,6 +336,8 @@ def _comparison(term: Operation, scope: Scope) -> Value:
         first, second = _compared([left, rows.columns], term.name, scope)
         return Value(f"({_row(first)} {operator} ({rows.text(second)}))", BOOL)
     others = _fields(right, scope)
+    if any(len(side) == 1 and side[0].type == RECORD for side in (left, others)):
+        return compared_rows(term, scope)
     if isinstance(right, nodes.Collate):
         left[0] = left[0]._replace(collation=others[0].collation)
     return Value(f"({f' {operator} '.join(map(_row, _compared([left, others], term.name, scope)))})", BOOL)
@@ -382,6 +384,8 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
     is_membership = term.is_membership
     if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
+        if left[0].type.name == "citext":  # literals in an array do not take the type of the other side
+            items = [nodes.Cast(one, scope.value(term.right).type.element) for one in items]
         found = _membership([_fields(one, scope) for one in (term.left, *items)], scope)
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
     if isinstance(term.right, nodes.Subquery) and term.right.use == "value":
@@ -444,7 +448,10 @@ def _operation(term: Operation, scope: Scope) -> Value:
     if name in ("and", "or"):
         return _connected(term, scope)
     if name in ("is null", "is not null"):
-        tests = [f"({one.stored or one.sql} {name.upper()})" for one in _fields(operands[0], scope)]
+        fields = _fields(operands[0], scope)
+        tests = [f"({one.stored or one.sql} {name.upper()})" for one in fields]
+        if fields[0].type == RECORD and nodes.fields_of(operands[0]) == operands:
+            tests = [f"pg_record_test({fields[0].sql}, {literal(name)})"]
         return Value(_chained("and", tests), BOOL, is_nullable=False)
     if name == "not":
         return Value(f"(NOT {_truth(operands[0], scope).sql})", BOOL)
@@ -452,8 +459,10 @@ def _operation(term: Operation, scope: Scope) -> Value:
         return _in_list(term, scope) if name == "in" else _array(operands, scope)
     if name == "&&" and (overlap := overlap_of(operands)):
         return scope.value(overlap)
-    if name in ("row", "default"):
-        raise unsupported(f"{name.upper()} in this place")
+    if name == "row":
+        return anonymous_row(_fields(term, scope))
+    if name == "default":
+        raise unsupported("DEFAULT in this place")
     values = [scope.value(one) for one in operands]
     if name == "raise":
         return Value(f"RAISE({', '.join([values[0].sql[1:-1], *(one.sql for one in values[1:])])})", DYNAMIC)
@@ -469,7 +478,7 @@ _COMPILERS: Final[dict[type, Callable[[Any, Scope], Value]]] = {
     nodes.Constant: _constant,
     nodes.Parameter: _parameter,
     nodes.Reference: lambda term, scope: scope.column(term),
-    nodes.Star: _star,
+    nodes.Star: whole_row,
     Operation: _operation,
     nodes.Quantified: _quantified,
     nodes.FunctionCall: compile_call,

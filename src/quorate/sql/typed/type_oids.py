@@ -155,6 +155,6 @@ def numbers_of_column(column: TypedColumn, enums: Mapping[str, tuple[str, ...]])
 def type_with_oid(oid: int) -> SqlType | None:
     """Return the type that the compiler has for an OID; None for an enum or an unknown number."""
     found = _BY_OID.get(oid)
-    if found is not None and found.element.name in ("varchar", "regconfig", "jsonpath"):
+    if found is not None and found.element.name in ("varchar", "regconfig"):
         return TEXT.array if found.is_array else TEXT
     return found

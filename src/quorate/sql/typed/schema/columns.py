@@ -82,7 +82,7 @@ def type_check(column: ColumnDefinition) -> str:
         condition = f"length({name}) <= {modifiers[0]}"
     elif kind in ("float4[]", "float8[]"):  # JSON5 has Infinity
         condition = f"json_valid({name}, 2)"
-    elif kind.startswith("json") or column.type.is_array:
+    elif kind in ("json", "jsonb") or column.type.is_array:
         condition = f"json_valid({name})"
     elif kind.startswith("time"):
         whole = _CLOCK if kind == "time" else f"{_DAY} {_CLOCK}"

@@ -87,6 +87,7 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
         parser.place = parser.words.index("")
     elif kind == "table":
         parser.listed(partial(Alteration(editor, name).run, parser))
+        views.follow_whole_rows(editor, name)
     elif (index := indexes.find_index(editor, name)) and not parser.maybe_tuning():
         indexes.relabel_index(editor, index, replace(index, name=parser.expect("rename to") and parser.name()))
 

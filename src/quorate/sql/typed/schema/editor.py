@@ -15,6 +15,7 @@ from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.databases.keys import repeated
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.later_forms import form_of_format_3
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
@@ -175,6 +176,8 @@ class Editor:
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
+        if form := form_of_format_3(definition):
+            self.require_format_3(form)
         if self.has_library and not any(name in definition for name in UNSTORABLE):
             return definition
         tokens = Tokens(definition)

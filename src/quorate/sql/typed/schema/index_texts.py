@@ -29,7 +29,8 @@ HELPER: Final = re.compile(r"quorate_(?:nulls|(?:terms|exclude|bounds)_[^_]+)_(.
 WRONG_BOUNDS: Final = "range lower bound must be less than or equal to range upper bound"
 _STORED_ROW: Final = "quorate_stored"
 _CLASSES: Final = re.compile(
-    r"(?:(?:gin|gist)_trgm|(?:text|varchar|bpchar)(?:_pattern)?|jsonb(?:_path)?|array|tsvector|range|inet"
+    r"(?:(?:gin|gist)_(?:trgm|hstore)|(?:text|varchar|bpchar|citext)(?:_pattern)?|jsonb(?:_path)?"
+    r"|array|tsvector|range|inet"
     r"|(?:gist_)?(?:int[248]|float[48]|numeric|bool|date|time|timestamp|timestamptz|interval|uuid|bytea|text|enum)"
     r"(?:_minmax|_minmax_multi|_bloom)?)_ops"
 )
@@ -55,9 +56,10 @@ def term_indexes(index: IndexDefinition, relation: Relation) -> Iterator[tuple[I
     for number, part in enumerate(index.parts if index.method in ("gin", "gist") and not index.constraint else ()):
         value = compile_expression(part.value, relation)
         kind = "trigram" if "trgm" in part.operator_class else "array" if value.type.is_array else value.type.name
-        if kind == "trigram" and value.type.name not in ("text", "bpchar"):
+        if kind == "trigram" and value.type.name not in ("text", "bpchar", "citext"):
             raise sql_error("42804", f'operator class "{part.operator_class}" does not accept the type {value.type}')
-        if kind in ("tsvector", "trigram", "array", "jsonb"):
+        # Equal elements of citext would have different terms.
+        if kind in ("tsvector", "trigram", "array", "jsonb", "hstore") and value.type.name != "citext[]":
             expression_for = lru_cache(16)(partial(_expression_for, part, relation))
             yield part, TermIndex(f"{TERMS_PREFIX}{number}_{index.name}", expression_for, kind)
 
@@ -97,7 +99,8 @@ def _key(part: IndexPart, relation: Relation, *, needs_equality: bool, has_nulls
     text, collation = value.ordered, library.collation_of(value.type)
     if column is not None and not part.collation and (not needs_equality or _stores_one_form(column)):
         text, collation = quoted(column.name), column.stored_collation
-    if "pattern" in part.operator_class:
+    compares_case = value.type.name == "citext" and part.operator_class in ("text_ops", "varchar_ops")
+    if compares_case or ("pattern" in part.operator_class and part.operator_class != "citext_pattern_ops"):
         text, collation = f"({value.sql}) COLLATE binary", "binary"
     placeholder = "0" if value.type.name == "bytea" else "x''"
     return f"ifnull({text}, {placeholder}) COLLATE {quoted(collation)}" if has_nulls else text

@@ -18,10 +18,13 @@ from quorate.sql.typed.schema.texts import INTERNAL, noted, type_places, with_no
 from quorate.sql.typed.schema.views import recompile, refuse_dependent, users_of
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, quoted
-from quorate.sqlvalues import flattened, read_literal, sql_error
+from quorate.sqlvalues import EXTENSION_TYPES, flattened, read_literal, sql_error
 
-EXTENSIONS: Final = ("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp")
-"""What exists of these is always there, so creating one changes no statement."""
+EXTENSIONS: Final = (
+    *("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp"),
+    *EXTENSION_TYPES,
+)
+"""What exists of these is always there, but a column needs the extension of its type."""
 
 
 def _view(kind: str, name: str) -> str:
@@ -75,10 +78,13 @@ def _locale(parser: DefinitionParser) -> str:
 
 
 def _columns(editor: Editor, kind: str, name: str) -> Iterator[tuple[str, ColumnDefinition]]:
-    """Lock and yield the tables that use a type or collation, with each such column."""
+    """Lock and yield the tables that use a type, collation or extension, with each such column."""
     for table in [editor.find(one.name, "table", "virtual") for one in editor.catalog.mentioning(name, "table")]:
         for column in table.columns:
-            if name == {"type": column.enum, "collation": column.collation}.get(kind):
+            if (
+                name
+                == {"type": column.enum, "collation": column.collation, "extension": column.type.element.name}[kind]
+            ):
                 editor.lock(table.name)
                 yield table.name, column
 

@@ -10,12 +10,13 @@ from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, relation_of, type_check, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
+from quorate.sql.typed.schema.later_forms import TYPES_OF_FORMAT_3
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import known_collation
 from quorate.sqlcore import Tokens, folded, messages, quoted
-from quorate.sqlvalues import DYNAMIC, TEXT, sql_error
+from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(
@@ -56,6 +57,10 @@ def with_resolved_type(editor: Editor, column: ColumnDefinition) -> ColumnDefini
         raise sql_error("22023", f"the length or precision of {kind} must be at least 1")
     if column.collation and kind.element.name not in ("text", "bpchar"):
         raise sql_error("42804", f"the type {column.enum or kind} has no collations")
+    if kind.element.name in EXTENSION_TYPES and kind.element.name not in editor.catalog.extensions():
+        raise sql_error("42704", f'type "{kind.element}" does not exist; run CREATE EXTENSION {kind.element}')
+    if kind.element.name in TYPES_OF_FORMAT_3:
+        editor.require_format_3(f"the type {kind.element}")
     if column.enum:
         if (labels := editor.catalog.enums().get(column.enum)) is None:
             raise sql_error("42704", f'type "{column.enum}" does not exist')
@@ -174,6 +179,8 @@ def require_comparable(child: TableDefinition, key: ConstraintDefinition, parent
     """Raise an error unless SQLite can compare the stored values of a foreign key."""
     for own, other in zip(key.columns, key.parent_columns, strict=True):
         pair = column_in(child, own), column_in(parent, other)
+        if pair[1].type.name == "citext" and key.on_update != "no action":  # SQLite overlooks a change of case
+            raise unsupported(f"ON UPDATE {key.on_update.upper()} for a key of citext", "refer to another key")
         kinds = {
             "number"
             if one.type.name in (*INTEGER_BITS, "numeric") and one.stored.declared != "text"

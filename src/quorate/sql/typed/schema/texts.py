@@ -49,6 +49,9 @@ def with_note(definition: str, name: str, part: Part) -> str:
 def _names(reader: Reader) -> Iterator[tuple[int, str]]:
     """Yield the names that may be those of columns or tables, with their places."""
     while reader.word:
+        if reader.take("is json", "is not json"):
+            reader.json_test()
+            continue
         place, words = reader.place, reader.words
         if not reader.is_name:
             reader.next()

@@ -94,6 +94,7 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
                 "42P16", f'the columns of the view "{name}" cannot be dropped, renamed or given other types'
             )
         editor.rewrite(old.name, f"CREATE VIEW {text}")
+        follow_whole_rows(editor, old.name)
     else:
         editor.require_free(name)
         editor.run(f"CREATE {'TEMP ' * is_temporary}VIEW {text}")
@@ -202,6 +203,12 @@ def _compiler_of(entry: SchemaEntry) -> Callable[[Editor, TableDefinition], str]
 def recompile_users(editor: Editor, table: str, column: str = "") -> None:
     """Compile the typed views and triggers again that use a changed column."""
     recompile(editor, users_of(editor, table, column))
+
+
+def follow_whole_rows(editor: Editor, name: str) -> None:
+    """Give the views and triggers that use whole rows the current columns of a table or view."""
+    if users := editor.catalog.mentioning("pg_record", "view", "trigger"):
+        recompile(editor, [one for one in users_of(editor, name) if one in users])
 
 
 def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
