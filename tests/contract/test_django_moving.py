@@ -79,7 +79,7 @@ def test_check_lists_what_is_not_supported(project):
     expected = [
         "Guest.*sv-x-icu",
         "days.*daterange",
-        "extras.*hstore",
+        "extras.*daterange",
         "py:16.*money",
         "py:17.*vendor",
         "0001.*stored",

@@ -225,7 +225,7 @@ def test_what_cannot_be_done_is_refused_by_name(site):
     site.rows("CREATE TABLE t (a int, b text)")
     for text, name in {
         "CREATE EXTENSION IF NOT EXISTS postgis": "postgis",
-        'CREATE EXTENSION "hstore"': "hstore",
+        'CREATE EXTENSION "vector"': "vector",
         "ALTER TABLE t ADD c daterange": "daterange",
         'ALTER TABLE t ADD c text COLLATE "sv-x-icu"': "sv-x-icu",
         "CREATE COLLATION c (provider = icu, locale = 'und-u-ks-level2', deterministic = false)": "deterministic",

@@ -277,7 +277,7 @@ def test_gin_index_is_used(engines, condition):
         assert "SEARCH items" in str(connection.scalars(select(Item.name).where(condition)).all())
 
 
-@pytest.mark.parametrize("kind", [pg.HSTORE, pg.INT4RANGE, pg.TSTZMULTIRANGE, pg.MONEY])
+@pytest.mark.parametrize("kind", [pg.INT4RANGE, pg.TSTZMULTIRANGE, pg.MONEY])
 def test_type_outside_the_scope_is_refused_by_name(engines, kind):
     with pytest.raises(exc.NotSupportedError, match=kind.__name__.lower()):
         sa.Table("other", sa.MetaData(), Column("value", kind)).create(engines[0])

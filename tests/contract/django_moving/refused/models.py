@@ -4,7 +4,7 @@ from django.db import models
 
 class Stay(models.Model):
     days = fields.DateRangeField()
-    extras = fields.ArrayField(fields.HStoreField())
+    extras = fields.ArrayField(fields.DateRangeField())
 
 
 class Guest(models.Model):

@@ -90,7 +90,9 @@ class Answers(Migrating):
         index = indexes.GinIndex(fields=["name"], opclasses=["gin_trgm_ops"], name="alike")
         self.migrate(operations.TrigramExtension(), operations.AddIndexConcurrently("item", index), atomic=False)
         self.assertEqual(connection.introspection.get_constraints(None, "shop_item")["alike"]["type"], "gin")
-        self.assertRaisesMessage(DatabaseError, "hstore is not supported", self.migrate, operations.HStoreExtension())
+        self.assertRaisesMessage(
+            DatabaseError, "ltree is not supported", self.migrate, operations.CreateExtension("ltree")
+        )
 
     def test_validation_agrees_with_an_exclusion_constraint(self):
         from django.contrib.postgres import constraints, fields
