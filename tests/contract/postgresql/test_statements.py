@@ -182,7 +182,7 @@ def test_the_temporary_schema_needs_no_alias(sql, table):
         ("SELECT made + INTERVAL '1.5' HOUR FROM item", "0A000"),
         ("SELECT \"like\"('abc', 'a%')", "0A000"),
         ("SET search_path = other", "0A000"),
-        ("SELECT json_build_array(item.*) FROM item", "0A000"),
+        ("SELECT item FROM item", "0A000"),
         (
             "SELECT setval('item_id_seq', 50); INSERT INTO item VALUES (DEFAULT), (9); SELECT currval('item_id_seq')",
             "55000",
