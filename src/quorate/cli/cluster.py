@@ -33,11 +33,18 @@ def up(
         Path | None, typer.Option(help="TOML file of \\[keyspaces.NAME] tables, for a new cluster.")
     ] = None,
     etcd_port: Annotated[int, typer.Option(help="etcd port of the first node, such as 2379; 0: no such port.")] = 0,
+    postgresql_port: Annotated[
+        int | None,
+        typer.Option(help="PostgreSQL port of the first node; 0: none. Default: as before, 5432, or a free one."),
+    ] = None,
 ) -> None:
     """Run a local cluster until Ctrl-C and print how to reach it."""
     from quorate.process.running import run_local_cluster
 
-    raise typer.Exit(run_local_cluster(nodes, directory, port, Console(), keyspaces=keyspaces, etcd_port=etcd_port))
+    exit_status = run_local_cluster(
+        nodes, directory, port, Console(), keyspaces=keyspaces, etcd_port=etcd_port, postgresql_port=postgresql_port
+    )
+    raise typer.Exit(exit_status)
 
 
 @for_clients
@@ -79,6 +86,9 @@ def status(access: Access) -> None:
         kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
         for problem in (one for kind in kinds for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
+        if port := info.get("postgresql_address"):
+            line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"
+            console.print(f"node {info['node']}: {line}", highlight=False, soft_wrap=True)
         for one in info.get("long_commands", ()):
             line = f"{one['name']} has been running in group {one['group']} for {one['age_s']} s"
             line += f"; waiting requests: {one['waiting_count']}. To end it, run `quorate cluster kill-command`"

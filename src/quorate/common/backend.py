@@ -142,6 +142,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     # The oldest ticket that waits in the PostgreSQL of an application.
     tickets: list[str] = []
     long_commands: list[LongCommandInfo] = []
+    # Empty without that port.
+    postgresql_address: str = ""
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

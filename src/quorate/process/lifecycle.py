@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import ConfigError, Refused, StorageError
 from quorate.process.backup_process import take_backups
 from quorate.process.mount import require_mount
+from quorate.process.postgresql_port import PostgresqlPort
 from quorate.runtime import Certificates, report_ready
 from quorate.server import BackupDuty, Config, Server, changed_keys, with_reloadable
 from quorate.store import OK, Answer, Reply
@@ -47,7 +48,7 @@ class Lifecycle:
         self._loading = asyncio.Lock()
         server.node.actions |= {b"RELOAD": self._on_reload, b"RESTART": self._on_restart}
 
-    async def run(self) -> None:
+    async def run(self, port: PostgresqlPort | None = None) -> None:
         """Handle signals and follow the certificate files until the node must stop; then stop it."""
         loop, node = asyncio.get_running_loop(), self._server.node
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -60,6 +61,8 @@ class Lifecycle:
         backups = node.env.background.keep(lambda: take_backups(node, duty), "take backups")
         await self._is_stopping.wait()
         following.cancel()
+        if port is not None:  # first, so that its sessions can still release their locks
+            await port.close()
         if not node.failed.done():
             await node.handover.drain_quietly()
         if node.config.backups.repository and not node.failed.done():

@@ -153,13 +153,13 @@ def pin_data(paths: list[Path], configs: list[Config]) -> None:
 def require_free_ports(configs: list[Config], directory: Path) -> None:
     """Raise ConfigError if a port is taken. Otherwise the original of a copy would answer in place of the copy."""
     for config in configs:
-        for kind in ("redis", "peer", "http", "dns", "etcd"):
+        for kind in ("redis", "peer", "http", "dns", "etcd", "postgresql"):
             text = getattr(config.listen, kind)
             if text and _is_taken(parse_address(text, kind)):
+                option = f"--{kind}-port" if kind in ("etcd", "postgresql") else "--port"
                 raise ConfigError(
                     f"{text}, the {kind} address of node {config.node} in {directory}, is in use, and no node was "
-                    f"started. Stop the other cluster or program, or move this cluster with another "
-                    f"{'--etcd-port' if kind == 'etcd' else '--port'}"
+                    f"started. Stop the other cluster or program, or move this cluster with another {option}"
                 )
 
 
@@ -176,14 +176,14 @@ def _is_taken(address: Address) -> bool:
 def move_ports(paths: list[Path], configs: list[Config], first_port: int | None, etcd_port: int) -> None:
     """Rewrite the files of a stopped cluster for other ports, if these differ. Raise ConfigError before any change.
 
-    With the Redis ports, the peer, HTTP and DNS ports change too, so that a copy never connects to its original.
+    With the Redis ports, all but the etcd ports change too, so that a copy never connects to its original.
     """
     ports: dict[str, int] = {}
     first = configs[0].listen
     for place, config in enumerate(configs):
         listen = config.listen
         if first_port is not None and not first.redis.endswith(f":{first_port}"):
-            others = (listen.peer, listen.http, listen.dns)
+            others = (listen.peer, listen.http, listen.dns, listen.postgresql)
             ports |= {text: free_address().port for text in others} | {listen.redis: first_port + place}
         if etcd_port and not first.etcd.endswith(f":{etcd_port}"):
             ports[listen.etcd] = etcd_port + place
@@ -196,6 +196,36 @@ def move_ports(paths: list[Path], configs: list[Config], first_port: int | None,
         _write_secret(path.with_suffix(".new"), text)
     for path in paths:
         path.with_suffix(".new").replace(path)
+
+
+def place_postgresql_ports(paths: list[Path], first_port: int | None, *, is_new: bool) -> None:
+    """Write the PostgreSQL ports into the files of a stopped cluster, or with 0 remove them.
+
+    Unless a port is given, one that is taken is replaced, because many machines run a PostgreSQL. An existing cluster
+    then gets no new key, which its earlier release could not read after a rollback.
+    """
+    configs = [load_config(path) for path in paths]
+    has_usual_ports = configs[0].listen.redis.endswith(":6380")
+    for place, (path, config) in enumerate(zip(paths, configs, strict=True)):
+        address = config.listen.postgresql
+        host = address.rpartition(":")[0] or "127.0.0.1"
+        if first_port is not None:
+            address = f"{host}:{first_port + place}" if first_port else ""
+        elif is_new:
+            address = f"{host}:{5432 + place}" if has_usual_ports else str(free_address())
+        if first_port is None and address and _is_taken(parse_address(address, "postgresql")):
+            address = f"{host}:{free_address().port}"
+        if address != config.listen.postgresql:
+            _write_postgresql_address(path, address)
+
+
+def _write_postgresql_address(path: Path, address: str) -> None:
+    before, header, rest = read_text(path).partition("[listen]\n")
+    line = f'postgresql = "{address}"\n' if address else ""
+    text = before + header + line + re.sub(r"""(?m)^postgresql *= *["'](.*:\d+)?["'].*\n""", "", rest, count=1)
+    checked_config(text, path, f"{path} with the PostgreSQL port")
+    _write_secret(path.with_suffix(".new"), text)
+    path.with_suffix(".new").replace(path)
 
 
 def _with_ports(path: Path, config: Config, moves: dict[str, int], node_count: int) -> str:

@@ -29,6 +29,7 @@ from quorate.process.local_configs import (
     ADMIN_PASSWORD_FILE,
     move_ports,
     pin_data,
+    place_postgresql_ports,
     prepare_local_configs,
     require_free_ports,
     require_stopped,
@@ -36,6 +37,7 @@ from quorate.process.local_configs import (
 from quorate.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
 from quorate.process.migration import is_converting, migrate, read_settings, with_first_meaning, write_settings
 from quorate.process.mount import require_mount
+from quorate.process.postgresql_port import maybe_open_port
 from quorate.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.process.tracing import open_tracer
 from quorate.runtime import (
@@ -193,21 +195,23 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     certificates = open_certificates(config)
     note = LaterMembersNote(config, path)
     server = await serve_real(config, certificates, note.why_not_new, owns_process=True)
+    port = await maybe_open_port(server)
     server.node.on_look.append(partial(note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
     lifecycle = Lifecycle(server, certificates, partial(_read_again, path))
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: _on_loop_error(server, context))
     log.info(
-        "node %d of cluster %r is up: redis %s, http %s, peers %s%s",
+        "node %d of cluster %r is up: redis %s, http %s, peers %s%s%s",
         config.node,
         config.cluster,
         server.redis_address,
         server.http_address,
         server.node.peer_address,
         f", etcd {server.etcd_address}" if server.etcd_address else "",
+        f", postgresql {port.address}" if port else "",
     )
-    await lifecycle.run()
+    await lifecycle.run(port)
     log.info("node %d has stopped", config.node)
     if server.node.failed.done():
         return None if has_damage_note(config) else 1
@@ -256,11 +260,13 @@ def run_local_cluster(
     *,
     keyspaces: Path | None = None,
     etcd_port: int = 0,
+    postgresql_port: int | None = None,
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
 
     An existing cluster moves to the ports that are given. With None it keeps its ports, and a new one begins at 6380.
     """
+    is_new = not (directory / "node-1.toml").exists()
     paths = prepare_local_configs(
         node_count, directory, 6380 if first_port is None else first_port, keyspaces, etcd_port
     )
@@ -268,6 +274,7 @@ def run_local_cluster(
     require_stopped(configs)
     pin_data(paths, configs)
     move_ports(paths, configs, first_port, etcd_port)
+    place_postgresql_ports(paths, postgresql_port, is_new=is_new)
     configs = [load_config(path) for path in paths]
     require_free_ports(configs, directory)
     processes: list[subprocess.Popen[bytes]] = []
@@ -373,6 +380,11 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")
         console.print(f"  services: dig @{host} -p {port} NAME.service.quorate SRV", highlight=False)
+    if configs[0].listen.postgresql:
+        host, _, port = configs[0].listen.postgresql.rpartition(":")
+        console.print(f"  psql -h {host} -p {port} -U default postgres", highlight=False, soft_wrap=True)
+    else:
+        console.print("  for psql, add --postgresql-port 5432", highlight=False)
     if configs[0].listen.etcd:
         console.print(f"  etcdctl --endpoints {configs[0].listen.etcd} put greeting hello", highlight=False)
     secret = directory / ADMIN_PASSWORD_FILE

@@ -96,6 +96,11 @@ class Certificates:
     def _is_revoked(self, chain: list[Certificate]) -> bool:
         return any(one.has(certificate) for one in self._lists for certificate in chain)
 
+    def revocation_test(self, connection: ssl.SSLSocket) -> Callable[[], bool]:
+        """Return what tells any thread, also after a later `load`, whether the peer's certificate is revoked."""
+        chain = _chain_of(connection) if connection.getpeercert() else []
+        return lambda: self._is_revoked(chain)
+
     def close_revoked(self) -> None:
         """End the open connections of revoked certificates. Call it on the event loop."""
         self._connections = [one for one in self._connections if not one[0].is_closing()]

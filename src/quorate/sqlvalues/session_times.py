@@ -25,12 +25,15 @@ def _zone_shift(text: str, zone: str, is_instant: int) -> str:
 
 
 @function()
-def _zone_read(text: str, zone: str) -> str:
+def zone_read(text: str, zone: str) -> str:
+    """Return the instant for a text, or for each text of an array."""
     return _each(text, times._parser("timestamptz", zone))
 
 
 @function()
-def _zone_show(text: str, zone: str, is_json: int = 0) -> str:
+def zone_show(text: str, zone: str, is_json: int = 0) -> str:
+    """Return the text of an instant, or of each instant of an array."""
+
     def shown(instant: str) -> str:
         local = times._local_time(zone, instant)
         offset = times.read_moment(local) - times.read_moment(instant)

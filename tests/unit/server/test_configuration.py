@@ -25,7 +25,7 @@ def test_the_smallest_configuration_has_three_keys() -> None:
     [
         (MINIMAL + "[storag]\nx = 1", "unknown key storag; did you mean storage?"),
         (MINIMAL + "[listen]\nredis_port = 1", "unknown key listen.redis_port; did you mean listen.redis?"),
-        (MINIMAL + "[listen]\nqqqq = 1", "known are dns, etcd, http, peer, redis"),
+        (MINIMAL + "[listen]\nqqqq = 1", "known are dns, etcd, http, peer, postgresql, redis"),
         (MINIMAL.replace("node = 1", "node = 1\nlisten = 3"), "listen is a table, written as [listen]"),
         (MINIMAL.replace("node = 1", "node = 1\ncluster = { a = 1 }"), "cluster is not a table"),
         (

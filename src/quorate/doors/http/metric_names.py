@@ -65,6 +65,8 @@ NODE: Final = {
     "snapshot_received_bytes_total": "Bytes of snapshots received from peers.",
     "log_spool_bytes": "Compacted entries that are kept on disk for peers that are catching up.",
     "quota_used_percent": "How much of its quota the fullest database, bucket, user or node has.",
+    "postgresql_sessions": "Sessions of the PostgreSQL port.",
+    "postgresql_processes": "Processes that run the sessions of the PostgreSQL port.",
     "backup_problems": "How many of these fail: the log or its continuity, backups, prunes, restore tests, access.",
     "backup_is_forked": "1 if a copy of the cluster has written to its repository, or it is such a copy.",
     "backup_time_seconds": "When the last backup ended, in seconds since 1970.",

@@ -136,12 +136,14 @@ def check(config: Config, *, name: str = "configuration") -> None:
     doubled = [node for node, address in addresses.items() if list(addresses.values()).count(address) > 1]
     if doubled:
         raise ConfigError(f"{name}: peers: nodes {doubled} have the same address")
-    for key in ("peer", "redis", "http", "dns", "etcd"):
+    for key in ("peer", "redis", "http", "dns", "etcd", "postgresql"):
         text = getattr(config.listen, key)
         if text or (key == "peer" and len(addresses) > 1):
             parse_address(text, f"{name}: listen.{key}")
     if config.listen.etcd and config.design.name != "raft":
         raise ConfigError(f"{name}: listen.etcd: the port needs replication by raft, got {config.design.name}")
+    if config.listen.postgresql and not config.listen.redis:
+        raise ConfigError(f"{name}: listen.postgresql: set listen.redis too, through which its sessions reach the data")
     ports = [text for text in msgspec.structs.astuple(config.listen) if text[-2:] != ":0"]
     for text in ports:
         if text and ports.count(text) > 1:

@@ -29,6 +29,7 @@ RELOADABLE: Final = (
     "limits.client_count_max",
     "limits.inflight_batch_max",
     "limits.pending_count_max",
+    "limits.postgresql_session_count_max",
     "log.level",
     "log.slow_request_ms",
     "password",

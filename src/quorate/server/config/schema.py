@@ -27,6 +27,8 @@ class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dns: str = ""
     # etcd clients, gRPC and JSON; needs the extra `etcd`.
     etcd: str = ""
+    # PostgreSQL clients, such as psql; see docs/postgresql-port.md. Only `quorate serve` and `quorate up` open it.
+    postgresql: str = ""
 
 
 class TLS(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -113,6 +115,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value_bytes_max: int = 1 << 40
     # Deprecated, in the same way.
     client_output_bytes_max: int = 1 << 40
+    # Sessions of the PostgreSQL port. Above: refused.
+    postgresql_session_count_max: int = 200
+    # Processes that run those sessions, each on one core. Above: sessions share a process.
+    postgresql_process_count_max: int = 4
 
 
 class Timing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -23,6 +23,7 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
 from quorate.sql.typed.cluster_time import LocalMoment, cluster_time_ns, local_moment
+from quorate.sql.typed.copied_rows import CopiedRows
 from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
@@ -79,6 +80,8 @@ class ConnectionFunctions:
     ) -> None:
         self.locks = AdvisoryLocks(session)
         self.row_notes = RowNotes(engine)
+        self.copied_rows = CopiedRows()
+        engine.create_scalar_function("quorate_copied", self.copied_rows.value, 2, flags=apsw.SQLITE_DIRECTONLY)
         self._engine, self._session, self._connect = (
             engine,
             session,
@@ -219,6 +222,7 @@ class ConnectionFunctions:
 
     def end_transaction(self) -> None:
         """See `Companion`."""
+        self.copied_rows.close()
         self._transaction_start = None
         self._start_times_ns.clear()
         self._effects.clear()

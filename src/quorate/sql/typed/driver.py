@@ -27,6 +27,7 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
+from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
@@ -143,6 +144,25 @@ class TypedDriver:
     def catalog(self) -> Catalog:
         """Return the current schema."""
         return self._on_current(lambda schema: schema.catalog)
+
+    def with_schema(self, work: Callable[[TypedSchema], T]) -> T:
+        """Compile something for the current schema. If that is known, the transaction stays on its version."""
+
+        def run() -> T:
+            tx = self.driver.tx
+            known = self._known()
+            sees_commits = tx is None or (tx.level == READ_COMMITTED and not tx.writes_pages)
+            if known is not None and sees_commits and current_head(self._space.session).schema == known.tag:
+                with contextlib.suppress(NeedsEngineError):
+                    return work(known)
+            schema = self._shown(moves=True)
+            while True:
+                try:
+                    return work(schema)
+                except NeedsEngineError as missing:
+                    schema.learn(self._space.engine, missing.args[0])
+
+        return self.driver.guarded("", run)
 
     def _prepared(self, parsed: Parsed, bound: _Bound, *, is_doubtful: bool) -> tuple[TypedSchema, Prepared]:
         def prepare(schema: TypedSchema) -> tuple[TypedSchema, Prepared]:
@@ -291,6 +311,8 @@ class TypedDriver:
                 run = self._run_skipping if prepared.source else self._run_prepared
                 given = (with_decimals(values, prepared.decimals) for _, values in items)
                 rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
+                if type(items[0]) is StoredParameters:
+                    return prepared.stored_outcome(schema, rows, count)
                 decode = (
                     self.own_decoder(prepared.columns)
                     if self.own_decoder and not parsed.explanation

@@ -40,6 +40,10 @@ class LastValues:
     """Those of one connection."""
 
     def __init__(self) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget all values."""
         self._of_calls: dict[str, int] = {}
         self._of_ids: dict[str, int] = {}
         # The sequence that was advanced last, or the empty text if that is unknown.

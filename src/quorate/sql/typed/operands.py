@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.local_times import ZONE, local_cast
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
@@ -44,6 +45,13 @@ class Value(NamedTuple):
     # If it is a call: what it calls, and with what.
     call: "tuple[Signature, list[Value]] | None" = None
     is_varchar: bool = False
+    # If it is a parameter whose type is not decided yet.
+    parameter: DeclaredType | None = None
+
+    def note_use(self, target: SqlType, collation: str = "", *, is_varchar: bool = False) -> None:
+        """See `DeclaredType.decide`."""
+        if self.parameter is not None:
+            self.parameter.decide(target, collation, is_varchar=is_varchar)
 
     @property
     def is_bytewise_array(self) -> bool:
@@ -74,7 +82,15 @@ class Value(NamedTuple):
 
     def renamed(self, sql: str) -> "Value":
         """Return the same value as the query around this one sees it."""
-        return Value(sql, self.type, self.is_nullable, self.collation, name=self.name, is_varchar=self.is_varchar)
+        return Value(
+            sql,
+            self.type,
+            self.is_nullable,
+            self.collation,
+            name=self.name,
+            is_varchar=self.is_varchar,
+            parameter=self.parameter,
+        )
 
 
 def _collation_of(kind: SqlType) -> str:
@@ -120,6 +136,7 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
     source = value.type
     if target in (source, DYNAMIC) or (source.name == target.name and not target.modifiers):
         return value
+    value.note_use(target)
     if (template := template_of(source, target, context)) is None:
         if what:
             raise sql_error("42804", f"{what} must be of type {target}, but the expression is of type {source}")
@@ -135,6 +152,7 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
 def assigned(value: Value, column: TypedColumn) -> str:
     """Return what a column stores for a value."""
     kind = SqlType("json") if column.form and column.form.keeps_spelling else column.type
+    value.note_use(column.type, column.collation, is_varchar=column.is_varchar)
     sql = coerced(value, kind, "assignment", f'column "{column.name}"').sql
     if column.identity and not _IS_INTEGER(sql):
         return f"coalesce({sql}, pg_null_identity({literal(column.name)}))"
@@ -166,6 +184,8 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
         values = [coerced(one, _BPCHAR, "assignment") for one in values]
     kind = values[0].type if len(types) == 1 and values[0].type.name == name else SqlType(name)
     collation = next((one.collation for one in values if one.collation), "")
+    for one in values:
+        one.note_use(kind, collation)
     found = [coerced(one, kind) for one in values]
     return [
         one if (one.type, one.collation) == (kind, collation) else one._replace(type=kind, collation=collation)

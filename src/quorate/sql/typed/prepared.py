@@ -1,15 +1,17 @@
 """Keeps parsed and compiled statements. All connections of a client share them, so each is compiled once."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import apsw
 
 from quorate.common.sql_errors import ProgrammingError
+from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
+from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
@@ -22,6 +24,7 @@ from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import refuse_bit_string
+from quorate.sql.typed.wire_values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
 
@@ -53,6 +56,8 @@ class Parsed(NamedTuple):
 
     def bind(self, parameters: Any) -> tuple[tuple[SqlType | None, ...], list[Any]]:
         """Return the types and values of the parameters as `Unit` takes them."""
+        if type(parameters) is StoredParameters:
+            return parameters
         try:
             is_complete = isinstance(parameters, Mapping) or len(parameters) == self.position_count
             given = [parameters[key] for key in self.keys]
@@ -120,12 +125,30 @@ class Prepared:
         self.decode: Callable[[Any], Any] | None = decoded if decoders else None
         # SQLite needs a column even in a table that has none, and `*` finds it.
         shown = [at for at, one in enumerate(compiled.columns) if one.name != NO_COLUMN]
+        self._typed_columns = [compiled.columns[at] for at in shown]
+        self._wire_columns: list[WireColumn] | None = None
+        # Like `decode`, but the values keep their forms.
+        self._trim: Callable[[Any], Any] | None = None
         if len(shown) < len(self.columns):
+            self._trim = lambda row: [row[at] for at in shown]
             self.columns = tuple(self.columns[at] for at in shown)
             self.decode = lambda row: tuple(map(decoded(row).__getitem__, shown))
         if parsed.explanation:
             names = ["QUERY PLAN"] if parsed.explanation == "explain" else ["id", "parent", "notused", "detail"]
             self.columns, self.decode = tuple((name, DYNAMIC.name) for name in names), lambda row: row[-len(names) :]
+            self._wire_columns = list(map(text_column, names))
+            self._trim = self.decode
+
+    def wire_columns(self, schema: "TypedSchema") -> list[WireColumn]:
+        """Return its columns, given the schema for which it was compiled."""
+        if self._wire_columns is None:
+            self._wire_columns = [wire_column(one, schema) for one in self._typed_columns]
+        return self._wire_columns
+
+    def stored_outcome(self, schema: "TypedSchema", rows: Iterable[Any], changed_count: int) -> Outcome:
+        """See `StoredParameters`."""
+        columns: Any = self.wire_columns(schema)
+        return Outcome(map(self._trim, rows) if self._trim else rows, columns, changed_count)
 
     def fits(self, values: list[Any]) -> bool:
         """Return whether some parameters meet the assumptions of the text."""
@@ -146,7 +169,23 @@ class TypedSchema:
         self.links = SchemaLinks(catalog)
         self._of_engine: dict[str, Relation | None] = {}
         self._statements: dict[object, list[Prepared]] = {}
+        self._shapes: dict[object, Any] = {}
         self._length = 0
+
+    def kept(self, text: str, oids: tuple[int, ...], describe: Callable[["TypedSchema"], Any]) -> Any:
+        """Return the shape of a statement, which is computed once."""
+        if (shape := self._shapes.get((text, oids))) is None:
+            shape = describe(self)
+            self._make_room(len(text) + 50 * len(oids))
+            self._shapes[text, oids] = shape
+        return shape
+
+    def _make_room(self, length: int) -> None:
+        if self._length > _KEPT_LENGTH_MAX:
+            self._statements = {}
+            self._shapes = {}
+            self._length = 0
+        self._length += length + 500
 
     def relation(self, name: str) -> Relation | None:
         """See `Relations`."""
@@ -182,8 +221,6 @@ class TypedSchema:
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
         one.decimals = decimals
         one.spelled = spelled_parameters(parsed.tree, self.catalog)
-        if self._length > _KEPT_LENGTH_MAX:
-            self._statements, self._length = {}, 0
+        self._make_room(len((one.source or one).statement.text))
         self._statements[key] = [one, *variants[:_VARIANT_COUNT_MAX]]
-        self._length += len((one.source or one).statement.text) + 500
         return one

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.facts import Facts, Mark, Role
 from quorate.sql.typed.namespaces import JoinAlias, Namespace, Source, Visible
 from quorate.sql.typed.operands import Value
@@ -98,7 +99,7 @@ class Unit:
     compile_term: Callable[[nodes.Term, Scope], Value]
     compile_query: Callable[[nodes.Query, Scope], Rows]
     # The type of each parameter, or None for NULL; and its encoded value.
-    types: Sequence[SqlType | None] = ()
+    types: Sequence[SqlType | DeclaredType | None] = ()
     values: Sequence[Any] = ()
     # What the text assumes about the values: a parameter and a function of it → the result.
     pinned: dict[tuple[int, Callable[[Any], Any]], Any] = field(default_factory=dict)

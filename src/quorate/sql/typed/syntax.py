@@ -168,6 +168,20 @@ class Reader:
         self.place += 1
         return value_of(self._found[self.place - 1])
 
+    def option_value(self) -> str:
+        """Read a literal in quotes, a name or a whole number."""
+        if self.is_string:
+            return self.string()
+        return self.name() if self.is_name else str(self.integer())
+
+    def item(self) -> str:
+        """Pass an item of a list in parentheses, and return its text."""
+        start = self.place
+        depth = 0
+        while depth > 0 or self.word not in (",", ")"):
+            depth += {"(": 1, "[": 1, ")": -1, "]": -1}.get(self.next(), 0)
+        return self.source(start)
+
     def integer(self) -> int:
         """Read a whole number."""
         sign = -1 if self.take("-", "+") == "-" else 1

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
+from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.key_lookups import key_lookups
@@ -150,7 +151,11 @@ def _parameter(term: nodes.Parameter, scope: Scope) -> Value:
     if term.number >= len(scope.unit.types):
         raise sql_error("42P02", "a definition cannot have parameters")
     kind = scope.unit.types[term.number]
-    return Value(f"{MARK}{term.number}{MARK}", kind or UNKNOWN, is_nullable=kind is None)
+    sql = f"{MARK}{term.number}{MARK}"
+    if isinstance(kind, DeclaredType):
+        undecided = kind if kind.type == UNKNOWN else None
+        return Value(sql, kind.type, kind.is_null, kind.collation, is_varchar=kind.is_varchar, parameter=undecided)
+    return Value(sql, kind or UNKNOWN, is_nullable=kind is None)
 
 
 def _cast(term: nodes.Cast, scope: Scope) -> Value:
@@ -167,6 +172,7 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
     name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or target.element.name
     if not collation and value.collation in BYTEWISE and target.element.name == TEXT.name:
         collation = value.collation
+    value.note_use(target, collation, is_varchar=term.is_varchar)
     result = coerced(value, target, "explicit")._replace(name=name, collation=collation, is_varchar=term.is_varchar)
     return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 

@@ -1,0 +1,158 @@
+"""Opens the database of a session, and runs CREATE DATABASE and DROP DATABASE, all with the rights of its user."""
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from typing import Any, Final, NamedTuple
+
+from quorate.api import SyncDatabase
+from quorate.sql.databases.connection import Database
+from quorate.sql.databases.keys import Write
+from quorate.sql.databases.opening import Source, drop, open_
+from quorate.sql.files import copy_database
+from quorate.sql.port.confinement import confine
+from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlcore import TYPED_MARK
+from quorate.sqlvalues import sql_error
+
+_ALWAYS_THERE: Final = ("postgres",)
+"""Tools connect to it in order to create another one."""
+_LEAVING_S: Final = 5
+_ENGLISH: Final = ("en_us.utf8", "en_us", "enus")
+# The values that describe every database, in lower case and without hyphens.
+_OPTIONS: Final = {
+    "encoding": ("utf8", "unicode"),
+    "locale": _ENGLISH,
+    "lc_collate": _ENGLISH,
+    "lc_ctype": _ENGLISH,
+    "icu_locale": _ENGLISH,
+    "locale_provider": ("icu", "libc"),
+    "tablespace": ("pg_default",),
+    "strategy": ("wal_log", "file_copy"),
+    "is_template": ("false",),
+}
+
+
+class SessionLogin(NamedTuple):
+    """What a session has once the node has admitted it."""
+
+    client: SyncDatabase
+    database: str
+    settings: dict[str, str]
+    backend_pid: int
+    ask_node: Callable[..., Any]
+
+    def place_of(self, database: str) -> tuple[Source, str]:
+        """Return the source and the name for NAME or KEYSPACE/NAME."""
+        keyspace, _, name = database.rpartition("/")
+        return self.client.ranges(keyspace) if keyspace else self.client, name
+
+
+def size_of(connection: Database) -> int:
+    """Return the bytes of a database, or 0. This asks the cluster, and so fails if the user may not read it."""
+    session = connection._file.session
+    return session.runner.run(session.store.pages.read_head()).size_bytes
+
+
+def _missing(name: str) -> Exception:
+    return sql_error("3D000", f'database "{name}" does not exist')
+
+
+def open_session(login: SessionLogin) -> Database:
+    """Return the connection for the statements of a session."""
+    with ExitStack() as undo:
+        connection = open_(*login.place_of(login.database), dialect="postgresql", isolation_level=None)
+        undo.callback(connection.close)
+        if not size_of(connection) and login.database not in _ALWAYS_THERE:
+            raise _missing(login.database)
+        connection._become_strict()
+        confine(connection.engine)
+        functions = connection._typed.driver.companion
+        functions.backend_pid = login.backend_pid
+        for name, value in login.settings.items():
+            functions.settings.start_with(name, value)
+        undo.pop_all()
+    return connection
+
+
+def _plain(login: SessionLogin, name: str) -> closing[Database]:
+    return closing(open_(*login.place_of(name), isolation_level=None))
+
+
+def _template(reader: Reader, user: str) -> str:
+    """Read the options, and return the name of the template."""
+    template = "template1"
+    honoured = _OPTIONS | {"owner": (user.lower().replace("-", ""), "current_user")}
+    reader.take("with")
+    while reader.word:
+        option = reader.take("connection limit") or reader.name()
+        reader.take("=")
+        if reader.take("default") or (option == "connection limit" and reader.take("- 1")):
+            continue
+        value = reader.option_value()
+        if option == "template":
+            template = value
+        elif value.lower().replace("-", "") not in honoured.get(option, ()):
+            raise unsupported(f"CREATE DATABASE with {option.upper()} {value}", "leave that option out")
+    return template
+
+
+def create_database(login: SessionLogin, reader: Reader, user: str) -> None:
+    """Run the statement, from the name on."""
+    name = reader.name()
+    template = _template(reader, user)
+    with _plain(login, name) as new:
+
+        def require_new() -> None:
+            if name in _ALWAYS_THERE or size_of(new):
+                raise sql_error("42P04", f'database "{name}" already exists')
+
+        # It is checked again with the turn of the database, so that only one of two creators succeeds.
+        require_new()
+        new.execute("BEGIN IMMEDIATE")
+        require_new()
+        new.execute(f"PRAGMA application_id = {TYPED_MARK}")
+        if template in ("template0", "template1"):
+            new.commit()
+            return
+        with _plain(login, template) as source:
+            if not size_of(source):
+                raise _missing(template)
+            new.commit()
+            try:
+                copy_database(source, new, None)
+            except BaseException:
+                drop(*login.place_of(name))
+                raise
+
+
+def drop_database(login: SessionLogin, reader: Reader) -> str:
+    """Run the statement, after its first two words. Return a notice, or the empty text."""
+    may_lack = reader.take("if exists")
+    name = reader.name()
+    is_forced = reader.take("with ( force )", "( force )")
+    reader.expect_end()
+    if name == login.database:
+        raise sql_error("55006", "cannot drop the currently open database")
+    with _plain(login, name) as old:
+        if not size_of(old):
+            if may_lack:
+                return f"{_missing(name)}, skipping"
+            raise _missing(name)
+        if is_forced:
+            _require_right_to_write(old)
+            login.ask_node("end sessions", name)
+    deadline_s = time.monotonic() + _LEAVING_S
+    while login.ask_node("count sessions", name):
+        if time.monotonic() > deadline_s:
+            raise sql_error("55006", f'database "{name}" is being accessed by other users')
+        time.sleep(0.02)
+    drop(*login.place_of(name))
+    return ""
+
+
+def _require_right_to_write(database: Database) -> None:
+    """Delete a key of the database that never exists. Unlike a statement, that waits for no session's locks."""
+    session = database._file.session
+    pages = session.store.pages
+    session.runner.run(pages.keys.write(Write(deletes=[pages.layout.page(b"")])))

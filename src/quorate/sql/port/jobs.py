@@ -1,0 +1,51 @@
+"""`CALL quorate.put(queue, payload, …)`. It is not a function, because a query may run more than once."""
+
+import json
+from collections.abc import Sequence
+from typing import Any, Final
+
+from quorate.api import SyncDatabase
+from quorate.sql.databases.connection import Database
+from quorate.sql.typed.syntax import Reader
+from quorate.sqlvalues import sql_error
+
+# The arguments of `put_in`, each with the SQL that gives it its type.
+_ARGUMENTS: Final = {
+    "queue": "CAST({} AS text)",
+    "payload": "CAST({} AS json)",
+    "delay": "date_part('epoch', CAST({} AS interval))",
+    "key": "CAST({} AS text)",
+    "turn": "CAST({} AS text)",
+    "priority": "CAST({} AS int4)",
+    "group": "CAST({} AS text)",
+}
+
+
+def query_of_arguments(reader: Reader) -> str:
+    """Read the arguments, and return a query whose only row has all of `_ARGUMENTS`."""
+    places = iter(_ARGUMENTS)
+
+    def argument() -> tuple[str, str]:
+        if reader.peek() == "=>" or (reader.peek(), reader.peek(2)) in (("=", ">"), (":", "=")):
+            name = reader.name()
+            reader.expect("=>", "= >", ": =")
+            return name, reader.item()
+        return next(places, ""), reader.item()
+
+    arguments = reader.enclosed(argument)
+    reader.expect_end()
+    given = dict(arguments)
+    if len(given) < len(arguments) or not {"queue", "payload"} <= given.keys() <= _ARGUMENTS.keys():
+        raise sql_error("42883", f"quorate.put takes ({', '.join(_ARGUMENTS)}), and needs the first two")
+    return "SELECT " + ", ".join(sql.format(f"({given.get(name, 'NULL')})") for name, sql in _ARGUMENTS.items())
+
+
+def put_job(client: SyncDatabase, connection: Database, row: Sequence[Any]) -> None:
+    """Add a job to the open transaction, or commit it."""
+    connection._typed._settings.require_writable("quorate.put")
+    options = {name: value for name, value in zip(_ARGUMENTS, row, strict=True) if value is not None}
+    if "queue" not in options or "payload" not in options:
+        raise sql_error("22004", "the queue and the payload of quorate.put must not be NULL")
+    queue = client.queue(options.pop("queue"))
+    payload = json.loads(options.pop("payload"))
+    queue.put_in(connection, payload, **options)
