@@ -12,7 +12,7 @@ from quorate.sqlvalues.array_text import dumped, flattened, unpacked
 from quorate.sqlvalues.enums import labels_of
 from quorate.sqlvalues.forms import FORMS, ValueForm, form_of
 from quorate.sqlvalues.hstores import hstore_of_dict
-from quorate.sqlvalues.session_times import _zone_show
+from quorate.sqlvalues.session_times import zone_show
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.types import sql_error
 
@@ -46,7 +46,7 @@ def shown_fields(form: str, *, is_json: bool) -> Iterator[RecordField]:
     for field in _fields(form):
         if zone and field.type.startswith("timestamptz") and field.value is not None:
             yield field._replace(
-                type=field.type.replace("timestamptz", "text"), value=_zone_show(field.value, zone, is_json)
+                type=field.type.replace("timestamptz", "text"), value=zone_show(field.value, zone, is_json)
             )
         else:
             yield field
