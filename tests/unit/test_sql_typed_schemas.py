@@ -231,7 +231,6 @@ def test_what_cannot_be_done_is_refused_by_name(site):
         "CREATE COLLATION c (provider = icu, locale = 'und-u-ks-level2', deterministic = false)": "deterministic",
         "CREATE OR REPLACE FUNCTION f() RETURNS int AS $$ BEGIN RETURN 1; END $$ LANGUAGE plpgsql": "stored procedure",
         "CREATE TRIGGER g AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION f()": "stored procedure",
-        "CREATE MATERIALIZED VIEW v AS SELECT 1": "MATERIALIZED VIEW",
         "ALTER TABLE t ADD EXCLUDE USING gist (int4range(a, a) WITH -|-)": r"-\|-",
         "ALTER TABLE t ADD PRIMARY KEY (a) DEFERRABLE": "deferrable primary key",
         "ALTER TABLE t ENABLE ROW LEVEL SECURITY": "ROW LEVEL SECURITY",

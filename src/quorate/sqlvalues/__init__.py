@@ -22,6 +22,7 @@ from quorate.sqlvalues.types import (
     TEXT,
     UNKNOWN,
     SqlType,
+    needs_postgresql,
     sql_error,
 )
 from quorate.sqlvalues.zones import setting_of_zone, zone_named, zone_of_setting

@@ -71,3 +71,9 @@ def sql_error(sqlstate: str, text: str) -> sqlite3.Error:
     error = _ERRORS.get(sqlstate[:2], OperationalError)(text)
     vars(error).update(sqlstate=sqlstate, pgcode=sqlstate)
     return error
+
+
+def needs_postgresql(what: str, advice: str = "") -> sqlite3.Error:
+    """Return the error for a feature that Quorate leaves to PostgreSQL."""
+    start = "; ".join(filter(None, [f"{what} is not supported", advice]))
+    return sql_error("0A000", f"{start}. If you need it, keep your PostgreSQL: see docs/tickets.md")

@@ -54,9 +54,9 @@ def test_the_order_of_another_language_is_named_in_both_directions(shell, ours, 
 def test_accepting_differences_accepts_no_loss(shell, ours, postgresql_url):
     with database_with("LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", postgresql_url) as (server, url):
         arguments = ["--import", url + "&options=-cTimeZone%3DAsia/Tokyo", "--accept-differences"]
-        server.execute("ALTER TABLE t ADD at timestamptz; CREATE MATERIALIZED VIEW lost AS SELECT 1")
+        server.execute("ALTER TABLE t ADD at timestamptz; CREATE VIEW lost AS SELECT point(1, 2)")
         assert "give --partial" in str(shell(*arguments).exception)
-        server.execute("DROP MATERIALIZED VIEW lost")
+        server.execute("DROP VIEW lost")
         listed = check(shell(*arguments)).stderr
         assert "cannot keep the order of column word" in listed
         assert "cannot keep the time zone" in listed

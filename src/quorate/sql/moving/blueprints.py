@@ -49,6 +49,8 @@ class Blueprint:
     sequences: dict[str, SequenceRow] = field(default_factory=dict)
     # A table and a column → the sequence that gives its values.
     counters: dict[tuple[str, str], SequenceRow] = field(default_factory=dict)
+    # The materialized views that have rows. As with pg_dump, the target computes those again.
+    populated: list[str] = field(default_factory=list)
     # What has no definition that the other system could try.
     losses: list[str] = field(default_factory=list)
 
@@ -59,8 +61,26 @@ class Blueprint:
 
     def add_named(self, kind: str, name: str, rest: str = "") -> None:
         """Add an extension, a type, a collation, a sequence or a view."""
-        definitions = self.after_tables if kind == "view" else self.before_tables
+        definitions = self.after_tables if kind.endswith("view") else self.before_tables
         definitions.append(Definition(name, f"{kind} {name}", f"CREATE {kind.upper()} {quoted(name)} {rest}"))
+
+    def add_materialized(self, name: str, rest: str, *, is_populated: bool) -> None:
+        """Add a materialized view."""
+        self.add_named("materialized view", name, f"{rest} WITH NO DATA")
+        if is_populated:
+            self.populated.append(name)
+
+    def refresh_views(self, attempt: Callable[[str], str], report: MoveReport) -> None:
+        """Fill the materialized views of the target. All are emptied first, so that none reads old rows of another."""
+        statements = {name: f"REFRESH MATERIALIZED VIEW {quoted(name)}" for name in self.populated}
+        waiting = [name for name, text in statements.items() if not attempt(f"{text} WITH NO DATA")]
+        while waiting:
+            reasons = {name: attempt(statements[name]) for name in waiting}
+            if all(reasons.values()):
+                raise UsageError(f"cannot refresh the materialized view {waiting[0]}: {reasons[waiting[0]]}")
+            for name in (one for one in waiting if not reasons[one]):
+                report.note(f"{name}: refreshed from the copied rows")
+            waiting = [name for name in waiting if reasons[name]]
 
     def add_enum(self, name: str, labels: Iterable[str]) -> None:
         """Add an enum type."""

@@ -74,6 +74,7 @@ def export_postgresql(
         report.progress("building indexes and constraints", 0, 0)
         for text in ["SET CONSTRAINTS ALL IMMEDIATE", *later, *(f"ANALYZE {quoted(name)}" for name in counts)]:
             server.run(text)
+        plan.refresh_views(server.attempt, report)
         for _, row in plan.positions_in(target):
             # After RESTART, a rollback also undoes `setval`.
             server.run(f"ALTER SEQUENCE {quoted(row.name)} RESTART")

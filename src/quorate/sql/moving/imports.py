@@ -64,6 +64,8 @@ def import_postgresql(
             for load in loads:
                 counts[load.table.name] = count = load.run(server)
                 report.note(f"{load.table.name}: {count:,} rows, verified")
+            with typed:
+                plan.refresh_views(partial(_attempt, typed, set()), report)
             _finish(plan, database, report, replace=replace)
         except BaseException:
             place = next((f" in {load.table.name}" for load in loads if load.table.name not in counts), "")
@@ -82,6 +84,7 @@ def _attempt(typed: Database, functions: set[str], text: str) -> str:
     except sqlite3.Error as error:
         if (
             isinstance(error, sqlite3.OperationalError)
+            and getattr(error, "sqlstate", "") != "55000"  # it needs a refresh or an upgrade
             and getattr(error, "sqlite_errorcode", 0) != sqlite3.SQLITE_ERROR
         ):
             raise
@@ -124,7 +127,7 @@ def _prepare(
         table = catalog.describe(name)
         if table is None or table.name != name or not (pairs := builder.shared_columns(table)):
             continue
-        if table.kind != "table":
+        if table.kind != "table" or table.materialized_query:
             builder.obstacles.append(f"{name} is not a table in the target")
         report.progress(f"checking {name}", 0, 0)
         builder.obstacles += _unfit_values(server, name, source, pairs)

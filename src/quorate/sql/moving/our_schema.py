@@ -53,7 +53,6 @@ def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
     for one in table.constraints:
         if one not in keys and not IS_JSON_CHECK(one.check):
             plan.add_constraint(table.name, one.name, one.source)
-    plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]
 
 
 def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
@@ -77,12 +76,16 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
         if one.kind == "table" and not one.name.startswith(("sqlite_", TERMS_PREFIX))
     }
     for table in filter(None, map(catalog.describe, sorted(stored.union(catalog.names()) - hidden))):
-        if table.kind == "table":
+        if table.materialized_query:
+            rest = f"{listed(one.name for one in table.columns)} AS {table.materialized_query}"
+            plan.add_materialized(table.name, rest, is_populated=table.is_populated)
+        elif table.kind == "table":
             _add_table(plan, run, table)
         elif table.is_typed:
             plan.add_named("view", table.name, f"{listed(one.name for one in table.columns)} AS {table.query}")
         else:
             plan.losses.append(f"{table.name}: only SQLite knows what this view or virtual table means")
+        plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]
         for column in table.columns:
             if column == rowid_column(table):
                 plan.counters[table.name, column.name] = _ids(run, catalog, table.name, column.name)

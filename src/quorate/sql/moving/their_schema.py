@@ -54,12 +54,14 @@ _CONSTRAINTS: Final = """SELECT relname, conname, pg_get_constraintdef(c.oid) FR
 ON conrelid = t.oid WHERE contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 ORDER BY contype = 'f', 1, 2"""
 _INDEXES: Final = """SELECT relname, (SELECT relname FROM pg_class WHERE oid = indexrelid),
   pg_get_indexdef(indexrelid, 0, true)
-FROM tables t JOIN pg_index ON indrelid = t.oid
+FROM relations t JOIN pg_index ON indrelid = t.oid AND is_here
 WHERE indisvalid AND indexrelid NOT IN (SELECT conindid FROM pg_constraint WHERE contype <> 'f') ORDER BY 1, 2"""
 _VIEWS: Final = "SELECT relname, pg_get_viewdef(oid) FROM relations WHERE is_here AND relkind = 'v' ORDER BY oid"
+_MATERIALIZED: Final = """SELECT relname, pg_get_viewdef(oid), relispopulated
+FROM relations WHERE is_here AND relkind = 'm' ORDER BY oid"""
 _LOSSES: Final = """SELECT pg_describe_object(class, id, 0) || ': ' || reason FROM (
   SELECT 'pg_class'::regclass::oid, oid, CASE WHEN is_here THEN 'not supported' ELSE 'it is in another schema' END
-    FROM relations WHERE relkind IN ('m', 'f') OR NOT is_here AND relkind IN ('r', 'p', 'v')
+    FROM relations WHERE relkind = 'f' OR NOT is_here AND relkind IN ('r', 'p', 'v', 'm')
   UNION ALL SELECT tableoid, oid, 'stored procedures are not supported' FROM pg_proc
     WHERE pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
   UNION ALL SELECT tableoid, oid, 'it calls a stored procedure' FROM pg_trigger
@@ -151,6 +153,8 @@ def their_blueprint(run: Run) -> Blueprint:
     plan.after_tables += [Definition(table, f"index {name}", text) for table, name, text in run(_START + _INDEXES)]
     for row in run(_START + _CONSTRAINTS):
         plan.add_constraint(*row)
+    for name, query, is_populated in run(_START + _MATERIALIZED):
+        plan.add_materialized(name, f"AS {query.removesuffix(';')}", is_populated=is_populated)
     for name, query in run(_START + _VIEWS):
         plan.add_named("view", name, f"AS {query.removesuffix(';')}")
     return plan

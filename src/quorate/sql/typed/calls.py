@@ -40,6 +40,7 @@ from quorate.sqlvalues import (
     enum_collation,
     labels_of,
     library,
+    needs_postgresql,
     sql_error,
 )
 
@@ -193,8 +194,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif len(arguments) == 1 and _is_cast(name, arguments[0]):
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif is_left_to_sqlite(name, arguments):
-        if REFUSED_TYPES.fullmatch(name) or name.startswith("st_"):
-            raise unsupported(f"the function {name}", "ranges and geometry are not available")
+        if REFUSED_TYPES.fullmatch(name) or name.startswith(("st_", "postgis_")) or name == "pg_notify":
+            raise needs_postgresql(f"the function {name}")
         if name in _OF_BOTH:
             raise unsupported(f"the function {name}", f"use {_OF_BOTH[name]}")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)

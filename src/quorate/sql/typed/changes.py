@@ -48,6 +48,8 @@ class CompiledChange(NamedTuple):
 def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> CompiledChange:
     """Compile a statement."""
     table, name = stored_table(change.target, outer)
+    if table.is_materialized:
+        raise sql_error("42809", f'cannot change materialized view "{table.name}"')
     skipped = _skipped_exclusions(change, table)
     if skipped:  # each row is then a statement of its own
         if effects.stale_in_returning:

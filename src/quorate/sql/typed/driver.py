@@ -28,6 +28,7 @@ from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
 from quorate.sql.typed.declared_parameters import StoredParameters
+from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
@@ -43,6 +44,7 @@ from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
 from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.table_locks import run_lock
 from quorate.sql.typed.transaction_commands import (
     StrictConnection,
     command_of,
@@ -50,18 +52,15 @@ from quorate.sql.typed.transaction_commands import (
     run_command,
 )
 from quorate.sqlcore import SchemaEntry
-from quorate.sqlvalues import SqlType, sql_error
+from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
 
-_DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "comment")
+_DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "refresh", "comment")
 _ADVICE: Final = {
-    **dict.fromkeys(("listen", "unlisten", "notify"), "use a stream or a queue"),
     **dict.fromkeys(("call", "do"), "write a stored procedure in Python instead"),
     **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
     "copy": "use executemany, or `quorate sql --import`",
-    "lock": "use pg_advisory_xact_lock(), or BEGIN IMMEDIATE",
-    "refresh": "replace the materialized view with a view or a table",
     "merge": "use INSERT with ON CONFLICT",
 }
 _UNKNOWN_NAME: Final = re.compile(r"no such (function|collation)(?: sequence)?: (.*)")
@@ -232,7 +231,14 @@ class TypedDriver:
         sql, verb = plain
         if verb in COMPILED_VERBS:
             parsed = parse(sql)
-            return self._run_compiled(parsed, [parsed.bind(parameters)])
+            outcome = self._run_compiled(parsed, [parsed.bind(parameters)])
+            if parsed.analyzed:
+                return with_analysis(
+                    outcome,
+                    partial(self._execute_one, plain_statements(parsed.analyzed)[0], parameters),
+                    self.driver.clock.now,
+                )
+            return outcome
         if self._connection._is_strict and (command := command_of(plain)):
             run_command(self._connection, self._settings, command)
             if command.verb == "rollback to":
@@ -254,6 +260,13 @@ class TypedDriver:
             self._connection._before_driven(is_write=False, is_rows=Reader(sql).has("set local"))
             run = partial(self._run_setting, sql)
             return run() if self.driver.is_running else self.driver.guarded(sql, run)
+        if verb == "lock":
+            self._connection._before_driven(is_write=False, is_rows=True)
+            self._settings.apply()
+            run_lock(self.driver, sql, self.catalog)
+            return Outcome((), ())
+        if verb in ("listen", "unlisten", "notify"):
+            raise needs_postgresql(verb.upper(), "use a stream or a queue")
         if verb in _ADVICE:
             raise unsupported(verb.upper(), _ADVICE[verb])
         if verb in ("vacuum", "analyze", "analyse") and not parameters:

@@ -6,7 +6,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import needs_postgresql, sql_error
 
 _CHANGES: Final = ("insert", "replace", "update", "delete")
 _JOINS: Final = ("join", "inner", "cross", "left", "right", "full", "natural")
@@ -44,7 +44,7 @@ class Parser(TermParser):
             name, columns, _ = self.name(), self._names(), self.expect("as")
             how, _ = self.take("materialized", "not materialized"), self.expect("(")
             if self.word in _CHANGES:
-                raise unsupported(f"{self.word.upper()} inside WITH", "run it as a statement of its own")
+                raise needs_postgresql(f"{self.word.upper()} inside WITH", "run it as a statement of its own")
             query, _ = self.query(), self.expect(")")
             return nodes.CommonTable(name, columns, how, query, word != "with")
 
@@ -161,7 +161,7 @@ class Parser(TermParser):
 
     def _from_item(self) -> FromItem | Join:
         if self.take("lateral") and self.word == "(":
-            raise unsupported("a LATERAL subquery", "use a correlated subquery, or row_number()")
+            raise needs_postgresql("a LATERAL subquery", "use a correlated subquery, or row_number()")
         if not self.take("("):
             item = self._table()
             if self.word == "(":

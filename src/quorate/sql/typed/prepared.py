@@ -13,6 +13,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
 from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.effects import effects_of
+from quorate.sql.typed.explanations import wants_analysis
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
@@ -22,7 +23,6 @@ from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import refuse_bit_string
 from quorate.sql.typed.wire_values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
@@ -45,6 +45,8 @@ class Parsed(NamedTuple):
     mark_count: int
     # "explain", "explain query plan", or the empty text.
     explanation: str
+    # The statement that EXPLAIN ANALYZE runs.
+    analyzed: str = ""
 
     @property
     def is_plain_insert(self) -> bool:
@@ -75,13 +77,14 @@ class Parsed(NamedTuple):
 def _parse(text: str) -> Parsed:
     parser = Parser(text)
     explanation = parser.take("explain query plan", "explain")
-    if explanation and parser.take("analyze", "verbose", "( analyze", "( verbose", "( format", "( costs"):
-        raise unsupported("EXPLAIN with options", "leave them out")
+    analyzed = ""
+    if explanation == "explain" and wants_analysis(parser):
+        analyzed = parser.source(parser.place, len(parser.words))
     tree = parser.statement()
     if isinstance(tree, nodes.Query) and isinstance(tree.body, nodes.Select):
         for term, _ in tree.body.items:
             refuse_bit_string(term)
-    return Parsed(text, tree, tuple(parser.parameters), parser.position_count, parser.mark_count, explanation)
+    return Parsed(text, tree, tuple(parser.parameters), parser.position_count, parser.mark_count, explanation, analyzed)
 
 
 _parse_once: Final = lru_cache(1024)(_parse)

@@ -95,6 +95,9 @@ class Relation(NamedTuple):
     definition: str = ""
     # Whether it is temporary, and a permanent one has its name.
     hides_another: bool = False
+    # See `TableDefinition`.
+    is_materialized: bool = False
+    is_populated: bool = True
 
     def relation(self, _name: str, /) -> None:
         """See `Relations`. The expressions in its own definition see no other table."""

@@ -120,6 +120,8 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
                 source.original = scope.unit.relations.relation(folded(name))
             return text, source
     relation, text = stored_table(item, scope)
+    if not scope.unit.is_stored and scope.unit.relations is not None:
+        _require_populated(relations_below(relation, scope.unit.relations))
     if relation.query and (rows := _expanded_view(item, relation, scope)):
         return _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
     if relation.query and _is_kept_apart(relation, scope.unit):
@@ -131,6 +133,14 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     if item.alias or item.schema or qualifier != alias:
         text += f" AS {quoted(qualifier)}"
     return f"{text} {item.hint}".rstrip(), Source.of(relation, alias, qualifier)
+
+
+def _require_populated(relations: list[Relation]) -> None:
+    for one in relations:
+        if one.is_materialized and not one.is_populated:
+            raise sql_error(
+                "55000", f'materialized view "{one.name}" has not been populated; use REFRESH MATERIALIZED VIEW'
+            )
 
 
 def _is_kept_apart(view: Relation, unit: Unit) -> bool:

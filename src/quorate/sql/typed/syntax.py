@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from quorate.sql.typed.quotes import value_of
 from quorate.sqlcore import TYPED_SOURCE, folded, lex
-from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ _TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (na
 TYPE_NAMES: Final = frozenset(_TYPES)
 REFUSED_TYPES: Final = re.compile(
     r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|geometry|geography|raster|point|line|lseg|box|path|polygon"
-    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|ltree|vector"
+    r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|ltree|vector|halfvec|sparsevec"
 )
 
 
@@ -158,7 +158,7 @@ class Reader:
         if not self.take("."):
             return name
         if name not in ("public", "main"):
-            raise unsupported(f'the schema "{name}"', "a database has only the schema public")
+            raise needs_postgresql(f'the schema "{name}"', "a database has only the schema public")
         return self.name()
 
     def string(self) -> str:
@@ -200,7 +200,7 @@ class Reader:
         self.take("pg_catalog .")
         spelled = self.table_name()
         if REFUSED_TYPES.fullmatch(spelled):
-            raise unsupported(f"the type {spelled}")
+            raise needs_postgresql(f"the type {spelled}")
         name = "text" if self.take("precision", "varying") == "varying" else _TYPES.get(spelled, DYNAMIC.name)
         modifiers = tuple(self.enclosed(self.integer)) if self.word == "(" else ()
         if self.take("with time zone", "without time zone") == "with time zone":

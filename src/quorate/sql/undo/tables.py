@@ -35,6 +35,8 @@ class TableVersion:
         definition = self.catalog.describe(name)
         if definition is None or definition.kind != "table" or definition.name not in self.catalog.names():
             raise UsageError(f"{name!r} was not an ordinary table at that time, or is something else now")
+        if definition.materialized_query:
+            raise UsageError(f"{name!r} is a materialized view; restore the tables that it reads, and refresh it")
         self.definition = definition
         self.name = definition.name
         self.facts = Schema(engine).table(engine, self.name)
@@ -156,7 +158,7 @@ def _stored_meaning(column: ColumnDefinition) -> object:
 
 
 def create_again(past: TableVersion, engine: apsw.Connection) -> None:
-    """Create a table without rows, with its indexes and triggers, and the sequences and enum types that it lacks."""
+    """Create a table without rows, with its indexes and triggers, and the sequences and types that it lacks."""
     catalog = past.catalog
     mark = past.engine.pragma("application_id")
     if MARKED_FORMATS.get(mark, 1) > MARKED_FORMATS.get(engine.pragma("application_id"), 1):
@@ -164,6 +166,7 @@ def create_again(past: TableVersion, engine: apsw.Connection) -> None:
     indexes = catalog.attached(past.name, "index")
     index_names = {one.name for one in indexes}
     shared = {f"{INTERNAL}type_{one.enum}" for one in past.definition.columns if one.enum}
+    shared |= {f"{INTERNAL}extension_{one.type.element.name}" for one in past.definition.columns}
     owners = {owner_view(name) for name in owned_sequences(catalog, past.name)}
     for name in sorted(owners):  # a drop leaves a note without an owner
         engine.execute(f"DROP VIEW IF EXISTS {quoted(name)}")

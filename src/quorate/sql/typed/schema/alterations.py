@@ -23,7 +23,13 @@ from quorate.sql.typed.schema.resolution import (
 from quorate.sql.typed.schema.sequence_owners import drop_owned, rename_owner
 from quorate.sql.typed.schema.tables import drop_reference, rebuild, validate, without_constraint
 from quorate.sql.typed.schema.texts import columns_of, mentioned
-from quorate.sql.typed.schema.views import drop_users, refuse_dependent, rename_in_sources, users_of
+from quorate.sql.typed.schema.views import (
+    drop_users,
+    refuse_dependent,
+    refuse_materialized_users,
+    rename_in_sources,
+    users_of,
+)
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
 from quorate.sqlvalues import sql_error
@@ -112,6 +118,7 @@ class Alteration:
     def _alter_column(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
         editor = self._editor
         if parser.take("set data type", "type"):
+            refuse_materialized_users(editor, self._name, column.name)
             changed = with_resolved_type(editor, parser.with_type(column))
             if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
                 changed = replace(changed, identity="")

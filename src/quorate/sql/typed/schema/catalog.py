@@ -31,7 +31,7 @@ from quorate.sql.typed.schema.model import (
 )
 from quorate.sql.typed.schema.stored import read_index, read_table, read_view
 from quorate.sql.typed.schema.stored_keys import stored_keys
-from quorate.sql.typed.schema.texts import INTERNAL, note_after, with_renamed_columns
+from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, note_after, with_renamed_columns
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import library
 
@@ -164,6 +164,8 @@ class Catalog:
                 hides_another=folded(name) in self._hidden,
                 key=tuple(map(folded, table.primary_key)),
                 is_typed=table.is_typed,
+                is_materialized=bool(table.materialized_query),
+                is_populated=table.is_populated,
                 query=table.query if table.is_typed else "",
             )
         return self._relations.get(name)
@@ -175,6 +177,8 @@ class Catalog:
 
     def _table(self, entry: SchemaEntry) -> TableDefinition:
         table, renames = read_table(entry.sql)
+        if view := self.describe(QUERY_PREFIX + entry.name):
+            table = replace(table, materialized_query=view.query, is_populated=view.is_populated)
         stored = [one for one in self.attached(entry.name, "index") if not one.name.startswith(NULLS_PREFIX)]
         indexes = [read_index(one.sql) for one in stored]
         indexes = [with_renamed_columns(one, renames) if renames and one.is_typed else one for one in indexes]

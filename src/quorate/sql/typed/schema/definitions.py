@@ -1,4 +1,4 @@
-"""Runs CREATE, ALTER, DROP, TRUNCATE, COMMENT and SET CONSTRAINTS for a typed connection."""
+"""Runs CREATE, ALTER, DROP, TRUNCATE, REFRESH, COMMENT and SET CONSTRAINTS for a typed connection."""
 
 from functools import partial
 from typing import Final
@@ -10,12 +10,18 @@ from quorate.sql.typed.schema import indexes, named, tables, views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.materialized_views import (
+    alter_materialized,
+    create_materialized,
+    find_materialized,
+    refresh,
+)
 from quorate.sql.typed.schema.resolution import column_in, with_column
-from quorate.sql.typed.schema.texts import with_note
+from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import needs_postgresql, sql_error
 
 _NAMED: Final = ("type", "collation", "extension")
 
@@ -27,7 +33,7 @@ def run_definition(site: DefinitionSite, text: str) -> None:
         site.run(text)
         return
     runners = {"create": _create, "alter": _alter, "drop": _drop, "truncate": tables.truncate}
-    runners |= {"comment on": _comment, "set constraints": _set_constraints}
+    runners |= {"comment on": _comment, "set constraints": _set_constraints, "refresh materialized view": refresh}
     runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
     editor = Editor(site, text)
     verb = parser.expect(*runners)
@@ -38,6 +44,8 @@ def run_definition(site: DefinitionSite, text: str) -> None:
 
 
 def _refusal(parser: DefinitionParser) -> Exception:
+    if parser.word == "schema":
+        return needs_postgresql(f"{parser.words[0].upper()} SCHEMA", "a database has only the schema public")
     if parser.word in ("function", "procedure", "aggregate"):
         return unsupported("a stored procedure or function", "use a trigger with BEGIN and END, or `create_function`")
     return unsupported(
@@ -54,6 +62,8 @@ def _create(editor: Editor, parser: DefinitionParser) -> None:
         tables.create_table(editor, parser, is_temporary=is_temporary)
     elif kind := parser.take("index", "unique index"):
         indexes.create_index(editor, parser, is_unique=kind != "index")
+    elif not (replaces or is_temporary) and parser.take("materialized view"):
+        create_materialized(editor, parser)
     elif parser.take("view"):
         views.create_view(editor, parser, replaces=replaces, is_temporary=is_temporary)
     elif parser.take("trigger"):
@@ -73,7 +83,7 @@ def _lock_owners(editor: Editor, names: list[str], kind: str = "") -> None:
 
 
 def _alter(editor: Editor, parser: DefinitionParser) -> None:
-    if not (kind := parser.take("table", "index", "type")):
+    if not (kind := parser.take("table", "materialized view", "index", "type")):
         raise _refusal(parser)
     if kind == "type":
         named.alter_type(editor, parser)
@@ -85,6 +95,9 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
         Alteration(editor, owners[0]).relabel(name, name=parser.expect("rename to") and parser.name())
     elif may_lack and folded(name) not in editor.catalog.by_name:
         parser.place = parser.words.index("")
+    elif kind == "materialized view" or editor.catalog.describe(QUERY_PREFIX + name):
+        alter_materialized(editor, parser, name)
+        views.follow_whole_rows(editor, name)
     elif kind == "table":
         parser.listed(partial(Alteration(editor, name).run, parser))
         views.follow_whole_rows(editor, name)
@@ -93,7 +106,7 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
 
 
 def _drop(editor: Editor, parser: DefinitionParser) -> None:
-    if not (kind := parser.take("table", "index", "view", "trigger", *_NAMED)):
+    if not (kind := parser.take("table", "index", "view", "materialized view", "trigger", *_NAMED)):
         if "exists" not in parser.words[2:5] or parser.word in ("schema", "database"):
             raise _refusal(parser)
         parser.place = parser.words.index("")  # nothing of that kind can exist
@@ -110,10 +123,16 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         existing = {*map(folded, editor.catalog.named(kind) if kind in _NAMED else editor.catalog.by_name)}
     if not may_lack and (missing := [name for name in names if folded(name) not in existing]):
-        raise sql_error("42P01" if kind in ("table", "view") else "42704", f'{kind} "{missing[0]}" does not exist')
+        raise sql_error(
+            "42P01" if kind.endswith(("table", "view")) else "42704", f'{kind} "{missing[0]}" does not exist'
+        )
     names = [name for name in dict.fromkeys(names) if folded(name) in existing]
     if kind == "table":
         tables.drop_tables(editor, names, cascades=cascades)
+    elif kind == "materialized view":
+        views.drop_views(
+            editor, [QUERY_PREFIX + find_materialized(editor, one).name for one in names], cascades=cascades
+        )
     elif kind == "view":
         views.drop_views(editor, names, cascades=cascades)
     else:
@@ -135,7 +154,7 @@ def _drop_one(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
 
 
 def _comment(editor: Editor, parser: DefinitionParser) -> None:
-    if not (kind := parser.take("table", "view", "column", "index", "constraint")):
+    if not (kind := parser.take("table", "view", "materialized view", "column", "index", "constraint")):
         raise _refusal(parser)
     parser.take("public .")
     name = part = parser.name()

@@ -141,6 +141,12 @@ class Editor:
             raise sql_error("42809", f'"{name}" is not an ordinary {kinds[0]}')
         return table
 
+    def refuse_materialized(self, *names: str) -> None:
+        """Raise an error if a name is that of a materialized view, which `find` takes for a table."""
+        for table in filter(None, map(self.catalog.describe, names)):
+            if table.materialized_query:
+                raise sql_error("42809", f'"{table.name}" is not a table, but a materialized view')
+
     def require_free(self, name: str) -> None:
         """Raise an error if a table, view or index has a name."""
         if folded(name) in self.catalog.by_name:

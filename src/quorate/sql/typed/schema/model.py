@@ -197,6 +197,9 @@ class TableDefinition(Part, frozen=True):
     is_typed: bool = True
     # WITHOUT ROWID and STRICT.
     stored: str = ""
+    # If the table has the rows of a materialized view: its query, and whether it was last refreshed WITH DATA.
+    materialized_query: str = ""
+    is_populated: bool = True
 
     def column(self, name: str) -> ColumnDefinition | None:
         """Return the column that has a name."""

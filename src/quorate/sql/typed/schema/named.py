@@ -14,11 +14,11 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, noted, type_places, with_note, with_words_replaced
-from quorate.sql.typed.schema.views import recompile, refuse_dependent, users_of
+from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, noted, type_places, with_note, with_words_replaced
+from quorate.sql.typed.schema.views import drop_views, recompile, refuse_dependent, users_of
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, quoted
-from quorate.sqlvalues import EXTENSION_TYPES, flattened, read_literal, sql_error
+from quorate.sqlvalues import EXTENSION_TYPES, flattened, needs_postgresql, read_literal, sql_error
 
 EXTENSIONS: Final = (
     *("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp"),
@@ -51,13 +51,13 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
     may_exist, name, values = parser.take("if not exists"), parser.table_name(), list[str]()
     if kind == "type":
         if not parser.take("as enum"):
-            raise unsupported("a type that is not an enum, such as a range or composite type,")
+            raise needs_postgresql("a type that is not an enum, such as a range or composite type,")
         values = [] if parser.take("( )") else parser.enclosed(parser.string)
     elif kind == "collation":
         collation_named(locale := _locale(parser))
         values = [locale]
     elif name not in EXTENSIONS:
-        raise unsupported(f"the extension {name}", f"available are {', '.join(EXTENSIONS)}")
+        raise needs_postgresql(f"the extension {name}", f"available are {', '.join(EXTENSIONS)}")
     else:
         while word := parser.take("with", "cascade", "schema", "version"):
             parser.place += word in ("schema", "version") and bool(parser.word)
@@ -95,7 +95,10 @@ def drop_named(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
     for table, column in _columns(editor, kind, name):
         if not cascades:
             raise refuse_dependent(f'the {kind} "{name}"', f'the column "{column.name}" of "{table}"')
-        Alteration(editor, table).drop_column(column.name, cascades=True)
+        if editor.catalog.describe(QUERY_PREFIX + table):
+            drop_views(editor, [QUERY_PREFIX + table], cascades=True)
+        elif editor.catalog.describe(table):  # otherwise it was a materialized view, which a cascade has dropped
+            Alteration(editor, table).drop_column(column.name, cascades=True)
 
 
 def alter_type(editor: Editor, parser: DefinitionParser) -> None:
@@ -175,7 +178,8 @@ def _has_label(token: str, label: str) -> bool:
 
 def _casting_to(editor: Editor, name: str) -> list[SchemaEntry]:
     """Return the views and triggers that name a type. They contain its labels, even if they use no such column."""
-    entries = [one for one in editor.catalog.mentioning(name, "view", "trigger") if not one.name.startswith(INTERNAL)]
+    found = editor.catalog.mentioning(name, "view", "trigger")
+    entries = [one for one in found if not one.name.removeprefix(QUERY_PREFIX).startswith(INTERNAL)]
     return [one for one in entries if (user := read_view(one.sql)).is_typed and type_places(user.query, name)]
 
 

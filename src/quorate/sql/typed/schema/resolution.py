@@ -162,6 +162,7 @@ def has_key(table: TableDefinition, columns: tuple[str, ...], *, without: str | 
 
 def _with_parent(editor: Editor, table: TableDefinition, one: ConstraintDefinition) -> ConstraintDefinition:
     parent = table if folded(one.parent) == folded(table.name) else editor.find(one.parent)
+    editor.refuse_materialized(parent.name)
     names = tuple(column_in(parent, name).name for name in one.parent_columns or parent.primary_key)
     if len(names) != len(one.columns) or not has_key(parent, names):
         raise sql_error(

@@ -1,6 +1,6 @@
 """Creates, copies, empties and drops tables."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import apsw
@@ -17,7 +17,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinitio
 from quorate.sql.typed.schema.resolution import with_compiled_values, with_constraint, with_resolved_type
 from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
-from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent
+from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent, running_text
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
 from quorate.sqlvalues import sql_error
@@ -52,27 +52,32 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
     if not (may_exist and folded(name) in editor.catalog.by_name):
         editor.require_free(name)
         table = TableDefinition(name, columns=tuple(columns), stored=", ".join(options))
-        _create(editor, table, parser.constraints, query, "TEMP " * is_temporary)
+        if query:
+            table = replace(table, columns=columns_for(editor, query, table.columns))
+        add_table(editor, table, parser.constraints, "TEMP " * is_temporary)
+        if query:
+            insert_rows(editor, editor.find(name), query)
 
 
-def _create(
-    editor: Editor, table: TableDefinition, constraints: list[ConstraintDefinition], query: str, temp: str
-) -> None:
-    columns = table.columns
-    if query:
-        source = query
-        query, shown = compiled_query(editor, source, tuple(one.name for one in columns))
-        columns = tuple(
-            ColumnDefinition(
-                one.name,
-                one.type,
-                is_varchar=one.is_varchar,
-                collation=one.collation or ("C" if one.is_bytewise else ""),
-                enum=enum,
-                labels=one.labels,
-            )
-            for one, enum in zip(shown, enum_types_of(editor, source, shown), strict=True)
+def columns_for(editor: Editor, query: str, named: tuple[ColumnDefinition, ...]) -> tuple[ColumnDefinition, ...]:
+    """Return the columns of a table for the rows of a query. The first ones get the given names."""
+    _, shown = compiled_query(editor, query, tuple(one.name for one in named))
+    return tuple(
+        ColumnDefinition(
+            one.name,
+            one.type,
+            is_varchar=one.is_varchar,
+            collation=one.collation or ("C" if one.is_bytewise else ""),
+            enum=enum,
+            labels=one.labels,
         )
+        for one, enum in zip(shown, enum_types_of(editor, query, shown), strict=True)
+    )
+
+
+def add_table(editor: Editor, table: TableDefinition, constraints: list[ConstraintDefinition], temp: str) -> None:
+    """Create a table without rows."""
+    columns = table.columns
     if len({folded(one.name) for one in columns}) < len(columns):
         raise sql_error("42701", "a column is specified more than once")
     table = replace(table, columns=tuple(with_resolved_type(editor, one) for one in columns))
@@ -89,11 +94,20 @@ def _create(
         add_index(editor, replace(index, table=table.name))
     if (key := identities.rowid_column(table)) and key.identity_options:
         identities.restart(editor, table, key)
-    if query:
-        forms = map(typed_column, table.columns)
-        values = ", ".join((one.form.write if one.form else "{0}").format(quoted(one.name)) for one in forms)
-        rows = f"WITH quorate_rows {listed(one.name for one in columns)} AS ({query})"
-        editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
+
+
+def insert_rows(editor: Editor, table: TableDefinition, query: str) -> None:
+    """Fill a table whose columns have the types of a query."""
+    forms = map(typed_column, table.columns)
+    values = ", ".join((one.form.write if one.form else "{0}").format(quoted(one.name)) for one in forms)
+    rows = f"WITH quorate_rows {listed(one.name for one in table.columns)} AS ({running_text(editor, query)})"
+    editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
+
+
+def delete_rows(editor: Editor, tables: Iterable[TableDefinition]) -> None:
+    """Empty locked tables, without their triggers."""
+    emptied = [name for table in tables for name in (table.name, *_term_tables(editor, table))]
+    editor.run("; ".join(f"DELETE FROM {quoted(name)}" for name in emptied))
 
 
 def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | None = None) -> None:
@@ -163,6 +177,7 @@ def drop_reference(editor: Editor, child: str, key: ConstraintDefinition, needed
 
 def drop_tables(editor: Editor, names: list[str], *, cascades: bool) -> None:
     """Drop locked tables, which may refer to each other."""
+    editor.refuse_materialized(*names)
     for table in [editor.find(name, "table", "virtual") for name in names]:
         for child, key in list(editor.catalog.referrers(table.name)):
             if folded(child.name) not in map(folded, names):
@@ -198,8 +213,8 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
             raise unsupported(f'TRUNCATE of a table that "{children[0].name}" refers to', "name both, or add CASCADE")
         editor.lock(*(one.name for one in children))
         tables |= {folded(one.name): one for one in children}
-    emptied = [name for table in tables.values() for name in (table.name, *_term_tables(editor, table))]
-    editor.run("; ".join(f"DELETE FROM {quoted(name)}" for name in emptied))
+    editor.refuse_materialized(*names)
+    delete_rows(editor, tables.values())
     for table in tables.values() if restarts else ():
         for column in (one for one in table.columns if one.identity):
             identities.restart(editor, table, column)

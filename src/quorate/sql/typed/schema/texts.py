@@ -18,6 +18,8 @@ from quorate.sqlcore import Tokens, folded, quoted
 P = TypeVar("P", bound=Part)
 
 INTERNAL: Final = "quorate_"
+QUERY_PREFIX: Final = f"{INTERNAL}query_"
+"""Before the name of a materialized view: that of the view with its query."""
 _NOTE: Final = re.compile(r"\A\s*/\*pg (\{.*?\})\*/")
 _NAME_BYTES_MAX: Final = 63
 

@@ -9,18 +9,20 @@ from typing import Final
 import apsw
 from msgspec.structs import replace
 
-from quorate.sql.typed.compiler import Compiled, compile_statement
+from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
 from quorate.sql.typed.operands import ASCII, BYTEWISE
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.indexes import drop_index
 from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import mentioned, noted, renamed, with_note
+from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
@@ -36,9 +38,19 @@ def compiled_for(
     schema: TypedSchema, editor: Editor, text: str, rows: Mapping[str, Relation] | None = None
 ) -> Compiled:
     """Compile a statement of a definition."""
+    return _learning(schema, editor, lambda: compile_statement(text, schema, rows))
+
+
+def running_text(editor: Editor, query: str) -> str:
+    """Compile a query that a definition runs at once, and does not store."""
+    schema = TypedSchema(b"", 0, editor.catalog)
+    return _learning(schema, editor, lambda: compile_tree(Parser(query).statement(), schema, (), ())).text
+
+
+def _learning(schema: TypedSchema, editor: Editor, compile_once: Callable[[], Compiled]) -> Compiled:
     while True:
         try:
-            return compile_statement(text, schema, rows)
+            return compile_once()
         except NeedsEngineError as missing:
             schema.learn(editor.engine, missing.args[0])
 
@@ -73,6 +85,12 @@ def _view_text(editor: Editor, view: TableDefinition) -> str:
     if has_nested_using(view.query):
         text = f"{NESTED_JOINS} {text}"
     return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
+
+
+def add_view(editor: Editor, view: TableDefinition) -> None:
+    """Create a permanent view."""
+    editor.run(f"CREATE VIEW {editor.storable(_view_text(editor, view))}")
+    editor.query(f"SELECT * FROM {quoted(view.name)} LIMIT 0")
 
 
 def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_temporary: bool) -> None:
@@ -110,6 +128,7 @@ def _trigger_text(editor: Editor, trigger: TableDefinition) -> str:
     while not parser.take("on"):
         parser.next()
     head, table = parser.source(0), editor.find(parser.table_name(), "table", "view")
+    editor.refuse_materialized(table.name)
     rows, pieces = dict.fromkeys(("old", "new"), relation_of(table)), [head, quoted(table.name)]
     parser.take("for each row")
     if parser.take("when"):
@@ -176,19 +195,39 @@ def drop_users(editor: Editor, table: str, column: str = "", *, cascades: bool) 
     for entry in users_of(editor, table, column):
         if entry.kind == "view" or (column and folded(entry.table) == folded(table) and _uses_row(entry.sql, column)):
             if not cascades:
-                raise refuse_dependent(f'"{column or table}"', f'the {entry.kind} "{entry.name}"')
+                raise refuse_dependent(f'"{column or table}"', _described(entry))
             if entry.kind == "view":
-                drop_users(editor, entry.name, cascades=True)
-            editor.run(f"DROP {entry.kind} IF EXISTS {quoted(entry.name)}")
+                _drop_view(editor, entry.name, cascades=True)
+            else:
+                editor.run(f"DROP TRIGGER IF EXISTS {quoted(entry.name)}")
+
+
+def _described(entry: SchemaEntry) -> str:
+    if entry.name.startswith(QUERY_PREFIX):
+        return f'the materialized view "{entry.name.removeprefix(QUERY_PREFIX)}"'
+    return f'the {entry.kind} "{entry.name}"'
+
+
+def _drop_view(editor: Editor, name: str, *, cascades: bool) -> None:
+    """Drop a view, unless a cascade has already done so. With the query of a materialized view, drop its table too."""
+    shown = name.removeprefix(QUERY_PREFIX)
+    drop_users(editor, shown, cascades=cascades)
+    editor.run(f"DROP VIEW IF EXISTS {quoted(name)}")
+    if shown != name and (table := editor.catalog.describe(shown)):
+        editor.lock(shown)
+        for index in table.indexes:
+            drop_index(editor, index.name)
+        editor.run(f"DROP TABLE {quoted(shown)}")
 
 
 def drop_views(editor: Editor, names: list[str], *, cascades: bool) -> None:
     """Drop views, which may use each other."""
     names = [editor.find(name, "view").name for name in names]
-    users = {one.name for name in names for one in users_of(editor, name) if one.kind == "view"}
+    users = {
+        one.name for name in names for one in users_of(editor, name.removeprefix(QUERY_PREFIX)) if one.kind == "view"
+    }
     for name in names:
-        drop_users(editor, name, cascades=cascades or users <= {*names})
-        editor.run(f"DROP VIEW IF EXISTS {quoted(name)}")
+        _drop_view(editor, name, cascades=cascades or users <= {*names})
 
 
 def _uses_row(trigger: str, column: str) -> bool:
@@ -205,6 +244,15 @@ def recompile_users(editor: Editor, table: str, column: str = "") -> None:
     recompile(editor, users_of(editor, table, column))
 
 
+def refuse_materialized_users(editor: Editor, table: str, column: str = "") -> None:
+    """Raise an error if a new type of a column could reach a materialized view, whose table would keep the old one."""
+    for entry in users_of(editor, table, column):
+        if entry.name.startswith(QUERY_PREFIX):
+            raise unsupported(f"another type for a column that {_described(entry)} uses", "drop that view first")
+        if entry.kind == "view":
+            refuse_materialized_users(editor, entry.name)
+
+
 def follow_whole_rows(editor: Editor, name: str) -> None:
     """Give the views and triggers that use whole rows the current columns of a table or view."""
     if users := editor.catalog.mentioning("pg_record", "view", "trigger"):
@@ -219,17 +267,13 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
         try:
             text = editor.storable(f"CREATE {entry.kind.upper()} {_compiler_of(entry)(editor, old)}")
         except (sqlite3.ProgrammingError, sqlite3.DataError) as cause:
-            raise unsupported(
-                f'this change of a column that the {entry.kind} "{entry.name}" uses', str(cause)
-            ) from None
+            raise unsupported(f"this change of a column that {_described(entry)} uses", str(cause)) from None
         if entry.kind == "view" and is_misread(old.query, entry.sql):
             names = [one.name for one in _compiled(editor, old.query).columns]
             if not are_in_place([one.name for one in old.columns], names):
                 raise outdated_view(entry.name)
         if "*" in Tokens(old.query, TYPED_SOURCE).words and _read_names(text) != _read_names(entry.sql):
-            raise unsupported(
-                f'this change of a column that the {entry.kind} "{entry.name}" uses', "its * has other columns now"
-            )
+            raise unsupported(f"this change of a column that {_described(entry)} uses", "its * has other columns now")
         if text != entry.sql:
             editor.lock(entry.table)
             editor.rewrite(entry.name, text, kind=entry.kind)

@@ -1,0 +1,87 @@
+"""Runs LOCK TABLE.
+
+A key can only be shared or held alone, so each of PostgreSQL's modes takes the weakest keys that exclude all it must.
+Writers share the name of their table, and the writers of its children share that name with REFERENCES.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.holder import describe_wait
+from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.databases.errors import lock_timeout
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.volatility import relations_below
+from quorate.sqlcore import folded, messages
+from quorate.sqlvalues import sql_error
+
+_WRITERS: Final = ""
+# It looks like the key of a row, but no row has it.
+_MAINTENANCE: Final = "\0maintenance"
+# For each mode, what follows the name of the table in its keys.
+_MODES: Final = {
+    "access share": {messages.REFERENCES: messages.SHARE},
+    "row share": {messages.REFERENCES: messages.SHARE},
+    "row exclusive": {_WRITERS: messages.SHARE},
+    "share update exclusive": {_WRITERS: messages.SHARE, _MAINTENANCE: messages.LOCK},
+    "share row exclusive": {_WRITERS: messages.LOCK},
+    "share": {_WRITERS: messages.LOCK},
+    "exclusive": {_WRITERS: messages.LOCK, messages.REFERENCES: messages.LOCK},
+    "access exclusive": {_WRITERS: messages.LOCK, messages.REFERENCES: messages.LOCK},
+}
+
+
+def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) -> None:
+    """Run the statement in the open transaction."""
+    reader = Reader(text)
+    reader.expect("lock table", "lock")
+    names = reader.listed(lambda: _table_name(reader))
+    mode = "access exclusive"
+    if reader.take("in"):
+        mode = reader.expect(*_MODES)
+        reader.expect("mode")
+    patience = messages.Patience.NOWAIT if reader.take("nowait") else messages.Patience.WAIT
+    reader.expect_end()
+    if (tx := driver.tx) is None:
+        raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
+    # As in PostgreSQL, the snapshot begins with the first query, so that it has all that the lock has waited for.
+    had_snapshot = tx.has_snapshot
+    catalog = current_catalog()
+    tx.has_snapshot = had_snapshot
+    tables = [table for name in names for table in _tables_of(name, catalog)]
+    keys = {table + ending: strength for table in tables for ending, strength in _MODES[mode].items()}
+    if not tx.has_turn:
+        driver.clock.start(is_schema_change=False)
+        driver.guarded(text, lambda: _take(tx, messages.LockRequest(keys=keys, patience=patience)))
+
+
+def _table_name(reader: Reader) -> str:
+    reader.take("only")
+    name = reader.table_name()
+    reader.take("*")
+    return name
+
+
+def _tables_of(name: str, catalog: Catalog) -> list[str]:
+    """Return a table, or a view and all that it reads."""
+    if (relation := catalog.relation(folded(name))) is None:
+        raise sql_error("42P01", f'relation "{name}" does not exist')
+    is_view = catalog.by_name[folded(name)].kind == "view"
+    if relation.is_materialized or (is_view and not relation.query):
+        raise sql_error("42809", f'cannot lock relation "{name}"; lock the tables that it reads')
+    return [one.name for one in relations_below(relation, catalog)]
+
+
+def _take(tx: RowTransaction, request: messages.LockRequest) -> None:
+    locks = tx.locks
+    trail_count = len(locks.trail)
+    try:
+        answer = locks.ask(request)
+    except BaseException:
+        locks.release(trail_count)
+        raise
+    if answer.busy:
+        raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
+    locks.has_guards = True
