@@ -14,7 +14,7 @@ from typing import Final
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, invalid_input
 from quorate.sqlvalues.integers import RANGE_CHECKS, SPACES, series
 from quorate.sqlvalues.signatures import declare, function
-from quorate.sqlvalues.types import NUMERIC, sql_error
+from quorate.sqlvalues.types import NUMERIC, needs_postgresql, sql_error
 
 WHOLE_DIGITS_MAX: Final = 131_072
 SCALE_MAX: Final = 16_383
@@ -73,7 +73,7 @@ def parse_numeric(text: str) -> str:
     if _NUMBER.fullmatch(text):
         return printed(number(text))
     if text.lower().lstrip("+-") in {"nan", "snan", "inf", "infinity"}:
-        raise sql_error("0A000", f"the numeric value {text} is not supported; use NULL")
+        raise needs_postgresql(f"the numeric value {text}", "use NULL")
     raise invalid_input("numeric", text)
 
 

@@ -12,7 +12,7 @@ from quorate.sqlvalues.decimals import EXACT, parse_numeric
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, invalid_input
 from quorate.sqlvalues.integers import RANGE_CHECKS, SPACES
 from quorate.sqlvalues.signatures import IMPLEMENTATIONS, Implementation, declare, function
-from quorate.sqlvalues.types import FLOAT8, SqlType, sql_error
+from quorate.sqlvalues.types import FLOAT8, SqlType, needs_postgresql, sql_error
 
 _FLOAT: Final = re.compile(r"[-+]?(?:([0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[-+]?[0-9]+)?|inf|infinity|nan)")
 _SINGLE: Final = struct.Struct("<f")
@@ -23,7 +23,7 @@ def checked(result: float, *operands: float, may_be_zero: bool = True) -> float:
     """Return a result, unless it is NaN or has left the range of its type."""
     if not math.isfinite(result):
         if math.isnan(result):
-            raise sql_error("0A000", "NaN is not supported; use NULL")
+            raise needs_postgresql("NaN", "use NULL")
         if all(map(math.isfinite, operands)):
             raise sql_error("22003", "value out of range: overflow")
     elif not (result or may_be_zero):

@@ -25,6 +25,8 @@ def server(postgresql_url):
 @pytest.mark.parametrize("topic", TOPICS)
 def test_a_script_has_the_answers_of_postgresql_with_and_without_each_index(server, topic):
     """Refusals, errors and empty results agree too easily, so their shares have limits."""
+    if not server.knows(TOPICS[topic]):
+        pytest.skip(f"it needs the initdb of PostgreSQL {TOPICS[topic].version} on the PATH")
     tally = Tally()
     for seed in range(sized(quick=2, soak=25)):
         if difference := compare(server, generate(topic, seed), tally):

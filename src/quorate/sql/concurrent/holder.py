@@ -207,7 +207,8 @@ class LockHolder(Attendee):
                 answer = self._decided(messages.LockRequest(keys=keys, held_at=self.held_at))
                 if answer.verdict is _Verdict.LOST:
                     return
-                is_overtaken = answer.changed is None or any("\0" in key for key in answer.changed)
+                guards = (key for key in answer.changed or () if "\0" in key or keys[key] == messages.LOCK)
+                is_overtaken = answer.changed is None or any(guards)  # a row, or a table of LOCK TABLE
                 if answer.sequence < self.held_at or (self.has_guards and is_overtaken):
                     why = "its locks were lost, and another transaction or a restore has used its rows meanwhile"
                     raise not_serializable(why)

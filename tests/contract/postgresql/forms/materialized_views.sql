@@ -39,7 +39,7 @@ SELECT * FROM total ORDER BY 1
 !DROP TABLE sale
 !ALTER TABLE sale DROP price
 !ALTER TABLE sale ALTER price TYPE numeric(9, 2)
-ALTER TABLE sale ALTER spare TYPE text, DROP spare
+ALTER TABLE sale ALTER spare TYPE text; ALTER TABLE sale DROP spare
 CREATE MATERIALIZED VIEW whole WITH (fillfactor = 70) AS SELECT * FROM sale
 CREATE INDEX ON whole USING gin (tags)
 COMMENT ON MATERIALIZED VIEW whole IS 'all rows'

@@ -21,7 +21,7 @@ def main():
     difference_count = 0
     with new_database() as url, contextlib.closing(PostgreSQL(url)) as postgresql:
         for seed in range(options.seed, options.seed + options.seeds):
-            for topic in options.topic or TOPICS:
+            for topic in options.topic or [name for name, one in TOPICS.items() if postgresql.knows(one)]:
                 if difference := compare(postgresql, generate(topic, seed), tally):
                     difference_count += 1
                     print(f"-- --topic {topic} --seed {seed}: {difference.aspect}, against {difference.reference}")

@@ -5,10 +5,10 @@ from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
-from tests.contract.postgresql.generator import changes, definitions, effects, queries, spelling
+from tests.contract.postgresql.generator import changes, definitions, effects, forms, queries, spelling
 from tests.contract.postgresql.generator.fragments import ORDERED, listed, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Dice, Relation, Scope
-from tests.contract.postgresql.generator.vocabulary import TYPES
+from tests.contract.postgresql.generator.vocabulary import EXTENSIONS, TYPES
 
 TRANSACTION_COUNT = 12
 
@@ -124,8 +124,8 @@ def _lock(scope):
 def _composite(scope):
     """Generate one write, either in a migration or with a look at its locks."""
     dice = scope.dice
-    forms = [changes.change_form, changes.update_key, changes.composite_upsert, changes.change_of_pair]
-    statement = changes.change(scope, dice.choice(forms))
+    writes = [changes.change_form, changes.update_key, changes.composite_upsert, changes.change_of_pair]
+    statement = changes.change(scope, dice.choice(writes))
     if dice.chance(0.3):
         return _after_definition(scope, definitions.add_column, [statement])
     mode = dice.choice([one for one in effects.LOCK_MODES if one != "UPDATE"])  # see `_lock`
@@ -156,6 +156,51 @@ def _text(scope):
     return [Transaction([Step(words(text, dice.choice(["", ";"])), Role.TEXT), _LOG])]
 
 
+def _query_or_change(scope):
+    return scope.dice.choice([_query, _query, _group, _change])(scope)
+
+
+def _whole_rows(scope):
+    return [Transaction([Step(forms.whole_rows(scope))])]
+
+
+def _json_tests(scope):
+    return [Transaction([Step(words("SELECT", some_of([forms.json_test(scope.dice) for _ in range(10)])))])]
+
+
+def _materialized(scope):
+    """Show a view after a change of its tables, and again after a refresh."""
+    dice = scope.dice
+    view = Relation(dice.name("m"), queries.any_columns(scope))
+    rows = Step(f"SELECT * FROM {view.name}", Role.CHECK)
+    definition = words(f"CREATE MATERIALIZED VIEW {view.name} AS", queries.query(scope, view.columns))
+    steps = [
+        Step(words(definition, dice.choice(["", "WITH DATA", "WITH NO DATA"])), Role.TEXT),
+        Step(changes.change(scope)),
+        rows,
+        Step(f"REFRESH MATERIALIZED VIEW {view.name}", Role.TEXT),
+        rows,
+        Step(queries.query(scope.with_relation(view), queries.any_columns(scope), mark=ORDERED)),
+    ]
+    return [Transaction(steps)]
+
+
+def _table_lock(scope):
+    dice = scope.dice
+    held = dice.choice(forms.TABLE_MODES)
+    wanted = dice.choice([one for one in forms.TABLE_MODES if {held, one} not in forms.STRICTER_PAIRS])
+    steps = [Step(f"LOCK {dice.choice(scope.tables).name} IN {held} MODE", Role.TEXT)]
+    probe = Step(f"LOCK TABLE log, a IN {wanted} MODE NOWAIT; SELECT 1", Role.PROBE)
+    return [Transaction([*_with_savepoint(dice, steps), probe], "COMMIT")]
+
+
+def _analysis(scope):
+    """Compare only what EXPLAIN has changed. A text has the result of its last statement."""
+    options = scope.dice.choice(["", "ANALYZE", "(ANALYZE, TIMING off)", "(ANALYZE false)", "ANALYZE VERBOSE"])
+    step = Step(words("EXPLAIN", options, changes.change(scope), "; SELECT 1"), Role.TEXT)
+    return [Transaction([step, *_contents(scope)], "ROLLBACK")]
+
+
 class Topic(NamedTuple):
     transactions: Callable
     query_depth: int = 1
@@ -165,7 +210,9 @@ class Topic(NamedTuple):
     has_composite_keys: bool = False
     index_count: int = 2
     # A script has integers, booleans and two of these.
-    types: tuple = tuple(name for name in TYPES if name not in ("int", "bool"))
+    types: tuple = tuple(name for name in TYPES if name not in ("int", "bool", *EXTENSIONS))
+    # The first version of PostgreSQL that has its forms.
+    version: int = 15
 
 
 TOPICS = {
@@ -180,6 +227,12 @@ TOPICS = {
     "composites": Topic(_composite, query_depth=0, orphan_share=0.2, has_composite_keys=True, index_count=1),
     "effects": Topic(_effect, index_count=1),
     "locks": Topic(_lock, key_share=0.3, index_count=1),
+    "extensions": Topic(_query_or_change, types=tuple(EXTENSIONS)),
+    "rows": Topic(_whole_rows, index_count=0),
+    "json-tests": Topic(_json_tests, query_depth=0, index_count=0, version=16),
+    "materialized": Topic(_materialized, index_count=0),
+    "table-locks": Topic(_table_lock, query_depth=0, index_count=0),
+    "analyses": Topic(_analysis, key_share=0.3, index_count=0),
     "texts": Topic(_text, query_depth=0, index_count=0),
 }
 
@@ -187,6 +240,7 @@ TOPICS = {
 def _schema(scope, topic):
     dice = scope.dice
     steps = [
+        *(Step(f"CREATE EXTENSION {EXTENSIONS[one]}", Role.TEXT) for one in scope.types if one in EXTENSIONS),
         Step("CREATE SEQUENCE counter", Role.TEXT),
         Step("CREATE TABLE log (id integer, n bigint, note text)", Role.TEXT),
         Step("INSERT INTO log (id) VALUES (1), (2)"),

@@ -83,6 +83,9 @@ class PostgreSQL:
         set_json_loads(bytes.decode, self.main)
         self.main.execute("CREATE EXTENSION IF NOT EXISTS pg_trgm SCHEMA pg_catalog")
 
+    def knows(self, topic):
+        return self.main.info.server_version >= topic.version * 10_000
+
     def close(self):
         self.main.close()
         self._other.close()

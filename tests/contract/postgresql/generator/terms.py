@@ -35,7 +35,7 @@ def constant(scope, datatype):
     if scope.dice.chance(0.75):
         return written
     # psycopg sends a text without a type, and a small integer as a smallint.
-    if datatype in ("int", "text", "json", "array"):
+    if datatype in ("int", "text", "json", "array", *vocabulary.EXTENSIONS):
         return sql("CAST({} AS {})", Parameter(value, literal(value)), TYPES[datatype].sql, simpler=[written])
     return sql("{}", Parameter(value, written), simpler=[written])
 

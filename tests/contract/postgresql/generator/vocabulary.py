@@ -32,7 +32,11 @@ TYPES = {
     "time": Type("timestamptz", ["made", "seen"], [
         datetime(2024, 2, 1, tzinfo=UTC), datetime(2024, 1, 31, 23, 30, tzinfo=UTC), datetime(2024, 2, 1, 0, 0, 0, 500_000, UTC),
     ]),
+    "pairs": Type("hstore", ["attrs", "meta"], ["a=>1", "b=>ash, a=>1", "a=>NULL", "", 'a=>""', '"ash tree"=>Éva, 9=>10', "ash=>9"]),
+    # Each word has one spelling, because the plan decides which of several stands for their group.
+    "caseless": Type("citext", ["mail", "nick"], ["ash", "BIRCH", "Éva", "", "10", "Ash Tree", "éb"]),
 }  # fmt: skip
+EXTENSIONS = {"pairs": "hstore", "caseless": "citext"}
 
 # The types that become another one where they meet it, as in UNION and IN.
 NARROWER = {"decimal": ["int"], "wide": ["int", "decimal"], "float": ["int"], "time": ["date"]}
@@ -68,6 +72,10 @@ FUNCTIONS = {
     "wide": ["({wide} + {wide})", "({wide} * 1.5)", "abs({wide})", "CAST({int} AS numeric)", "coalesce({decimal}, {wide})"],
     "json": ["({json} -> 'a')", "jsonb_build_object('a', {int})", "jsonb_build_array({json}, {bool})", "to_jsonb({array})", "({json} || {json})"],
     "array": ["ARRAY[{int}, {int}]", "({array} || {array})", "array_remove({array}, {int})"],
+    "pairs": [
+        "({pairs} || {pairs})", "({pairs} - {pairs})", "delete({pairs}, 'a')", "slice({pairs}, akeys({pairs}))",
+        "hstore('a', {pairs} -> 'b')", "hstore({caseless}, {caseless})", "hstore(hstore_to_matrix({pairs}))", "hstore(ROW({int}, {pairs}))",
+    ],
     "float": ["({float} + {int})", "({float} / 2)", "coalesce({int}, {float})"],
     "span": ["({span} + {span})", "({time} - {time})", "({span} * 2)"],
     "date": ["({date} + {int})", "CAST({time} AS date)"],
@@ -81,7 +89,7 @@ AGGREGATES = {
     "int": [*_EXTREMES, ("sum({})", "int")],
     "bool": [("bool_and({})", "bool"), ("bool_or({})", "bool")],
     **{name: [*_EXTREMES, ("sum({})", "T")] for name in ("decimal", "wide", "float", "span")},
-    **dict.fromkeys(["text", "date", "time", "array"], _EXTREMES),
+    **dict.fromkeys(["text", "date", "time", "array", "caseless"], _EXTREMES),
 }
 AGGREGATES_WITHOUT_WINDOW = {
     "T": [("count(DISTINCT {})", "int")],
@@ -98,6 +106,8 @@ INDEXES = {
     "text": ["(lower({column}))", "USING gin ({column} gin_trgm_ops)", "USING gin (to_tsvector('english', {column}))", "({column} text_pattern_ops)"],
     "json": ["USING gin ({column})", "USING gin ({column} jsonb_path_ops)", "(({column} ->> 'a'))"],
     "array": ["USING gin ({column})"],
+    "pairs": ["USING gin ({column})", "USING gist ({column})", "(({column} -> 'a'))"],
+    "caseless": ["({column} citext_pattern_ops)", "({column} text_pattern_ops)", "USING gin ({column} gin_trgm_ops)"],
 }  # fmt: skip
 SEARCHES = {
     "T": [*(f"({{column}} {operator} {{T}})" for operator in COMPARISONS), "({column} IN ({T}, {T}))", "({column} IS NOT NULL)"],
@@ -108,6 +118,11 @@ SEARCHES = {
     ],
     "json": ["({column} @> {json})", "({json} <@ {column})", "jsonb_exists({column}, 'a')", "({column} ->> 'a' = '1')"],
     "array": ["({column} @> {array})", "({column} && {array})", "({column} <@ {array})"],
+    "pairs": ["({column} @> {pairs})", "({pairs} <@ {column})", "({column} ? 'a')", "({column} ?& akeys({pairs}))", "({column} ?| avals({pairs}))", "({column} -> 'a' = '1')"],
+    "caseless": [
+        "({column} = 'birch')", "({column} IN ('ASH', 'éVA'))", "({column} <= upper({caseless})::citext)", "({column} = upper({caseless}))",
+        "({column} LIKE 'ASH%')", "({column}::text LIKE 'ash%')", "({column} ~ '^b')", "(strpos({column}, {caseless}) > 0)",
+    ],
 }  # fmt: skip
 
 

@@ -32,7 +32,7 @@ from quorate.sql.typed.schema.views import (
 )
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import needs_postgresql, sql_error
 
 FILLED_ROW_COUNT_MAX: Final = 1_000
 """In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""
@@ -71,6 +71,8 @@ class Alteration:
             self.relabel(name, **parser.timing())
         elif parser.take("alter column", "alter"):
             self._alter_column(parser, column_in(self._table, parser.name()))
+        elif parser.has("set schema"):
+            raise needs_postgresql("SET SCHEMA", "a database has only the schema public")
         elif not parser.maybe_tuning():
             raise unsupported(f"ALTER TABLE with {parser.source(parser.place, parser.place + 4) or 'no action'}")
 
