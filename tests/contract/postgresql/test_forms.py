@@ -35,7 +35,9 @@ def test_they_return_whole_through_us_and_a_file(shell, source, ours, tmp_path):
     check(shell("--export", file := tmp_path / "people.db"))
     check(shell("--import", file, "--replace"))
     assert ours("SELECT mail, count FROM shown WHERE mail = 'éva'") == [("Éva", 1)]
-    assert '"a"=>"1"' in check(shell("REFRESH MATERIALIZED VIEW CONCURRENTLY tagged; SELECT tags FROM person")).output
+    assert (
+        '""a""=>""1""' in check(shell("REFRESH MATERIALIZED VIEW CONCURRENTLY tagged; SELECT tags FROM person")).output
+    )
     assert "cannot change materialized view" in shell("DELETE FROM tagged").output
     with new_database() as other, psycopg.connect(other) as server:
         check(shell("--export", other))

@@ -106,7 +106,7 @@ def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
         CREATE FUNCTION hex(int) RETURNS int IMMUTABLE RETURN 1;
         CREATE TABLE t (id int PRIMARY KEY, span int4range, s short, n int DEFAULT hex(1) CHECK (hex(n) = 1), z float8);
         CREATE INDEX by_own ON t (hex(id)); CREATE VIEW v AS SELECT hex(id) FROM t;
-        CREATE MATERIALIZED VIEW kept AS SELECT point(1, 2); CREATE SCHEMA other; CREATE TABLE other.far (n int);
+        CREATE SCHEMA other; CREATE MATERIALIZED VIEW other.kept AS SELECT 1; CREATE TABLE other.far (n int);
         CREATE TABLE parts (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts (UNIQUE (n)) DEFAULT;
         CREATE UNIQUE INDEX local ON part (abs(n));
         CREATE INDEX whole ON parts (n); INSERT INTO parts VALUES (3); INSERT INTO t VALUES (1, '[1,5)', 'a', 2, '-0')""")
@@ -116,7 +116,7 @@ def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
         "constraint part_n_key on table part",
         "function hex(integer)",
         "index local",
-        "materialized view kept",
+        "materialized view other.kept",
         "table other.far",
         "type short",
         "the type int4range of column span of t",

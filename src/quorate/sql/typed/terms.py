@@ -185,7 +185,7 @@ def _has_own_name(term: Term) -> bool:
         return _has_own_name(term.otherwise)
     if isinstance(term, Operation):
         return term.name in ("array", "subscript", "array_slice")
-    return isinstance(term, nodes.Reference | nodes.FunctionCall | nodes.Subquery)
+    return isinstance(term, nodes.Reference | nodes.Star | nodes.FunctionCall | nodes.Subquery)
 
 
 def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Value:
@@ -318,6 +318,8 @@ def _compared(rows: Sequence[Sequence[Value]], operator: str, scope: Scope) -> l
         _check_width(row, len(rows[0]))
     for column in zip(*rows, strict=True):
         check_labels(column, scope.unit)
+        if operator in ("<", "<=", ">", ">=") and column[0].type.name == "hstore":  # although it can be sorted
+            raise sql_error("42883", f"operator does not exist: hstore {operator} hstore")
     return list(zip(*(comparable(column, operator) for column in zip(*rows, strict=True)), strict=True))
 
 
