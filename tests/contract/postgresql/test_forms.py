@@ -38,7 +38,7 @@ def test_they_return_whole_through_us_and_a_file(shell, source, ours, tmp_path):
     assert (
         '""a""=>""1""' in check(shell("REFRESH MATERIALIZED VIEW CONCURRENTLY tagged; SELECT tags FROM person")).output
     )
-    assert "cannot change materialized view" in shell("DELETE FROM tagged").output
+    assert "cannot change materialized view" in str(shell("DELETE FROM tagged").exception)
     with new_database() as other, psycopg.connect(other) as server:
         check(shell("--export", other))
         assert content(other) == content(url)
