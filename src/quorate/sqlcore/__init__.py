@@ -58,6 +58,7 @@ from quorate.sqlcore.row_log import (
     replay,
 )
 from quorate.sqlcore.schema import (
+    GUARD_PREFIX,
     ROWID_NAMES,
     TERMS_PREFIX,
     ColumnFacts,

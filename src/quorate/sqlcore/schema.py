@@ -13,6 +13,8 @@ from quorate.sqlcore.tokens import Tokens, folded, quoted
 ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 TERMS_PREFIX: Final = "quorate_terms_"
 """Begins the names of the table and the triggers of a term index. The lock on a row covers its terms."""
+GUARD_PREFIX: Final = "quorate_guard_"
+"""Begins the names of triggers that read and change nothing, but may refuse a write."""
 # FTS3, FTS4, FTS5 and R*Tree keep a virtual table in ordinary ones, whose names have these ends.
 _SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent rowid segdir segments stat".split())  # noqa: SIM905
 _VIRTUAL, _STORED = 2, 3
@@ -79,8 +81,9 @@ class TableFacts:
     is_loggable: bool
     # The virtual table whose data it has, if any.
     owner: str
-    # Whether it has triggers other than those of term indexes, and whether it has those.
+    # Whether it has triggers other than guards and those of term indexes, and whether it has each of those.
     has_triggers: bool
+    has_guards: bool
     has_terms: bool
     exclusions: list[Exclusion]
     references: list[ForeignKey]
@@ -161,7 +164,8 @@ class Schema:
             and not name.startswith("sqlite_")
             and all(column.hidden != _VIRTUAL for column in columns),
             owner=self.owner_of(name),
-            has_triggers=not all(one.name.startswith(TERMS_PREFIX) for one in triggers),
+            has_triggers=not all(one.name.startswith((TERMS_PREFIX, GUARD_PREFIX)) for one in triggers),
+            has_guards=any(one.name.startswith(GUARD_PREFIX) for one in triggers),
             has_terms=any(one.name.startswith(TERMS_PREFIX) for one in triggers),
             exclusions=[exclusion_of(one.name, one.sql) for one in triggers if one.name.startswith(EXCLUSION_PREFIX)],
             references=self._foreign_keys(engine, name),

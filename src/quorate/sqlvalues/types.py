@@ -57,12 +57,14 @@ EXTENSION_TYPES: Final = ("citext", "hstore")
 
 _ERRORS: Final = {
     "0A": NotSupportedError,
+    "20": ProgrammingError,
     "21": ProgrammingError,
     "22": DataError,
     "23": IntegrityError,
     "25": InternalError,
     "2B": InternalError,
     "42": ProgrammingError,
+    "P0": ProgrammingError,
 }
 
 

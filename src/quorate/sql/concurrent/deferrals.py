@@ -57,6 +57,12 @@ class Deferrals:
             rows, self._soon = self._soon, {}
             self.check(engine, rows, with_deferred=False)
 
+    def take_due(self) -> dict[str, set[int]]:
+        """Return the rows that `check_statement` would check, for a caller whose own statement ends later."""
+        rows = self._soon
+        self._soon = {}
+        return rows
+
     def check(self, engine: apsw.Connection, rows: Mapping[str, set[int]], *, with_deferred: bool) -> None:
         """Raise IntegrityError if one of some rows has a conflict."""
         for name, rowids in rows.items():

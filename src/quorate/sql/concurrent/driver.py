@@ -57,6 +57,9 @@ class Companion(Protocol):
     def begin_statement(self, driver: "Driver") -> None:
         """Raise an error if the statement must not run."""
 
+    def fire_deferred(self) -> None:
+        """Run the triggers that wait for the commit."""
+
     def before_commit(self, driver: "Driver") -> None:
         """Add steps to a transaction that has written."""
 
@@ -404,6 +407,8 @@ class Driver:
             self.space.note_definition()
         write = partial(self._run_unlogged, statement, text)
         if kind is StatementKind.WRITE and tx is not None:
+            if statement.steps is not None and statement.steps.postpones_keys:
+                return tx.orphans.checked(partial(write, items), lambda _: False)
             return write_checked(tx, text, write, items, is_plain=is_plain)
         if kind is StatementKind.WRITE and self.space.file.has_library:
             return write_each_checked(self.space, write, items)
@@ -506,6 +511,9 @@ class Driver:
             tx.release_savepoint(0)
             return
         try:
+            if tx.trigger_events and self.companion is not None:
+                self._check_usable(tx)
+                self.companion.fire_deferred()
             if tx.holder is not None:
                 self.guarded("", partial(self._commit, tx))
         finally:

@@ -1,7 +1,8 @@
 """The time limits of a connection, and the clock of its running statement."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import apsw
@@ -23,6 +24,7 @@ class StatementClock:
         self.now = now
         self.timeout_s = timeout_s
         self.deadline_ns = math.inf
+        self.is_held = False
         # Set by another thread.
         self.is_interrupted = False
         # Whether the task that awaits the statement was cancelled. That ends only a wait for a lock.
@@ -32,12 +34,27 @@ class StatementClock:
 
     def start(self, *, is_schema_change: bool = False) -> None:
         """Begin a statement."""
+        if self.is_held:
+            return
         default_s = math.inf if is_schema_change else STATEMENT_S
         self.deadline_ns, self.is_interrupted = self.now() + (self.timeout_s or default_s) * SECOND, False
 
     def stop(self) -> None:
         """End it."""
-        self.deadline_ns, self.is_interrupted = math.inf, False
+        if not self.is_held:
+            self.deadline_ns, self.is_interrupted = math.inf, False
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Time several statements as one."""
+        was_held = self.is_held
+        self.start()
+        self.is_held = True
+        try:
+            yield
+        finally:
+            self.is_held = was_held
+            self.stop()
 
     def note_wait(self, span_ns: int) -> None:
         """Note that it has waited for a lock."""

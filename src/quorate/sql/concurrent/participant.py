@@ -71,6 +71,8 @@ class RowParticipant:
         """Return the commands that write the pages, and those of the services that have joined the connection."""
         if self._part is None:
             pages, tx = self._store.pages, self._tx
+            if tx.trigger_events:  # `finish_rows` fires them, and they may change how the rows have to be sent
+                await self._in_thread(bool)
             part = pages.db.transaction()
             has_failed = tx.failure or tx.refusal or (tx.holder and tx.holder.refusal)
             if self._may_carry():

@@ -78,6 +78,7 @@ class StatementRun:
         self.changes, self.rows, self.count, self.error, self.guards, self._locked = [], [], 0, None, {}, {}
         self.conflicts = {}
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
+        checks_keys = self._steps is None or not self._steps.postpones_keys
         try:
             for parameters in self._items:
                 first = len(self.changes)
@@ -89,9 +90,11 @@ class StatementRun:
                     self.rows += rows
                     self.count += count
                 space.deferrals.check_statement(engine)
-                if not recorder.has_failed:  # in SQLite's count, an old orphan that goes cancels a new one
+                if (
+                    checks_keys and not recorder.has_failed
+                ):  # in SQLite's count, an old orphan that goes cancels a new one
                     space.check_references(self.changes[first:])
-            if space.has_own_timing and not (text or recorder.has_failed):
+            if checks_keys and space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
                 last_id = engine.last_insert_rowid()

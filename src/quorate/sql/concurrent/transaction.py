@@ -45,6 +45,7 @@ class Savepoint(NamedTuple):
     # `Orphans.rows` and its length; None while the transaction had a log.
     orphans: tuple[list[Orphan], int] | None = None
     defers_all: bool = False
+    event_count: int = 0
 
 
 class KeyUse(NamedTuple):
@@ -86,6 +87,8 @@ class RowTransaction:
     results: list[ShownResult] = field(default_factory=list)
     # What SET has said: a name, a value or None for the default, and whether it is local.
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
+    # Those of deferred triggers; see `sql/typed/routines/firing.py`.
+    trigger_events: list[Any] = field(default_factory=list)
     # Why it accepts nothing but a rollback.
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
@@ -371,6 +374,7 @@ class RowTransaction:
                 len(self.settings),
                 orphans,
                 space.defers_all,
+                len(self.trigger_events),
             )
         )
         space.savepoints.append(len(space.log))
@@ -407,6 +411,7 @@ class RowTransaction:
             self.steps[savepoint.step_count :],
             self.uses[savepoint.use_count :],
             self.settings[savepoint.setting_count :],
+            self.trigger_events[savepoint.event_count :],
         )
         if savepoint.orphans is not None:
             rows, count = savepoint.orphans

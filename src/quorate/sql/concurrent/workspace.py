@@ -288,7 +288,10 @@ class Workspace:
                 schema.table(self.engine, name) for name in {one.table: None for one in changes if not one.is_lock}
             ]
             with self.without_effects(
-                is_needed=any(one.has_triggers or one.has_terms or one.references or one.referrers for one in tables)
+                is_needed=any(
+                    one.has_triggers or one.has_guards or one.has_terms or one.references or one.referrers
+                    for one in tables
+                )
             ):
                 replay(self.engine, schema, changes)
 

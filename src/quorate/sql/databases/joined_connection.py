@@ -3,7 +3,8 @@
 import itertools
 import sqlite3
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -57,7 +58,22 @@ class EngineOwner(Database):
                 raise in_failed_transaction()
             assert self._driver is not None, "it has a level"
             assert self._driver.tx is not None, "its transaction never ends"
-            return self._driver.guarded("", partial(how, self._driver.tx))
+            with self._running_routines(self._driver):
+                return self._driver.guarded("", partial(how, self._driver.tx))
+
+    @contextmanager
+    def _running_routines(self, driver: Driver) -> Iterator[None]:
+        """Fire deferred triggers, and serve the functions in repeated queries. Their own connection may be gone."""
+        tx = driver.tx
+        if tx is None or not self._file.has_library or not (tx.trigger_events or tx.results):
+            yield
+            return
+        from quorate.sql.typed.driver import TypedDriver
+
+        runtime = TypedDriver(weakref.proxy(self), driver).routines()
+        if tx.trigger_events:
+            runtime.fire_deferred(is_commit=True)
+        yield
 
     def end(self) -> None:
         """Commit what is still open."""

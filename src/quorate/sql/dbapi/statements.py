@@ -35,6 +35,9 @@ class StatementWatch:
 class Steps(Protocol):
     """Runs a write for which SQLite needs several statements."""
 
+    # Whether it writes a part of a larger statement, which checks the foreign keys at its own end.
+    postpones_keys: bool
+
     def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
         """Run the text and what belongs to it. Return the result, and the number of changed rows."""
 

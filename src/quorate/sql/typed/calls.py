@@ -74,6 +74,12 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
     return name not in SIGNATURES or (is_open and name in (*_SQLITE_OPERATORS, *_SQLITE_FUNCTIONS))
 
 
+def is_built_in(name: str) -> bool:
+    """Return whether PostgreSQL has a function of that name which the compiler knows."""
+    special = ("count", "min", "max", "coalesce", "greatest", "least", "nullif", "enum_range")
+    return name in SIGNATURES or name in (*special, *_RANKINGS, *_OF_OTHER_ROWS, *_CASTS)
+
+
 def _is_cast(name: str, argument: Value) -> bool:
     if name == "json":  # SQLite's also takes numbers, and its own binary JSON
         return argument.type.name in (UNKNOWN.name, TEXT.name, "json", "jsonb")
@@ -171,7 +177,10 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     facts = scope.unit.facts
     arguments = [_argument(one, call, scope) for one in call.arguments if one != nodes.Star()]
     is_aggregate = role_of(name) == "aggregate" or name in ("count", "min", "max", *_SQLITE_AGGREGATES)
-    if is_aggregate or call.window or call.order or call.condition or call.is_distinct:
+    has_clauses = call.window or call.order or call.condition or call.is_distinct
+    if scope.unit.functions and scope.unit.functions.knows(name) and not has_clauses:
+        value = scope.unit.functions.compile(call, arguments, scope)
+    elif is_aggregate or has_clauses:
         value = _over_rows(call, name, arguments, scope)
         if call.window is None:
             _place_aggregate(call, scope)
@@ -214,7 +223,8 @@ def _place_aggregate(call: nodes.FunctionCall, scope: Scope) -> None:
     """Give an aggregate to the innermost query whose columns it uses. Without any, it stays in its own."""
     facts = scope.unit.facts
     operands = [call.arguments, call.order, call.condition]
-    level = max(facts.column_levels(operands, scope.level), default=scope.level)
+    # Level 0 has the variables of a routine, which are constants for its statements.
+    level = max(facts.column_levels(operands, scope.level) - {0}, default=scope.level)
     owner = next(one for one in scope.chain() if one.level == level)
     if owner.sets is None:
         raise sql_error("42803", f"the aggregate function {call.name} is not allowed in this place")

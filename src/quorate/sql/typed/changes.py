@@ -60,10 +60,10 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     alias = change.target.alias or table.name
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
     scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
-    origin, conditions = _from_and_where(change, scope)
+    origin, conditions = from_and_where(change, scope)
     if push_conditions(change.origin, change.where, scope):
         scope = outer.inner(scope.sources[0])
-        origin, conditions = _from_and_where(change, scope)
+        origin, conditions = from_and_where(change, scope)
     returning = compile_returning(change, scope, effects, prefix)
     # SQLite fills an item of WITH at its first use. These uses come before the first change.
     counts = [f"SELECT count(*) FROM ({outer.rows(one.query).text()})" for one in copies]
@@ -71,7 +71,7 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
     source = ""
     if change.verb == "insert":
-        filled, rows = _new_rows(change, table, outer)
+        filled, rows = new_rows(change, table, outer)
         if skipped:
             marks = (f"{MARK}{number}{MARK}" for number, _ in enumerate(filled, len(scope.unit.types)))
             source, rows = f"{prefix}SELECT * FROM ({rows})", f"VALUES ({', '.join(marks)})"
@@ -102,7 +102,8 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
 
 
-def _from_and_where(change: nodes.Change, scope: Scope) -> tuple[str, list[str]]:
+def from_and_where(change: nodes.Change, scope: Scope) -> tuple[str, list[str]]:
+    """Return FROM or USING, and the conditions."""
     origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
     conditions = [compile_filter(change.where, scope)] if change.where else []
     return origin, conditions
@@ -157,7 +158,8 @@ def _check_writable(column: TypedColumn) -> None:
         raise sql_error("428C9", f'column "{column.name}" is generated, and can only be set to DEFAULT')
 
 
-def _new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[TypedColumn], str]:
+def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[TypedColumn], str]:
+    """Return the columns that an INSERT fills, and a query for their stored values."""
     query, names = change.rows, change.target.column_names
     columns = _columns(table, names) if names else list(table.columns.values())
     if change.overrides_identity:
@@ -220,16 +222,16 @@ def _copies_for_conflicts(change: nodes.Change, effects: Effects) -> list[nodes.
 def _conflicts(change: nodes.Change, table: Relation, scope: Scope, skipped: Sequence[str], effects: Effects) -> str:
     conflicts = [one for one in change.conflicts if one.constraint not in skipped]
     if not _upserts_several_rows(change):
-        return "".join(_conflict(one, table, scope, "") for one in conflicts)
+        return "".join(conflict_clause(one, table, scope, "") for one in conflicts)
     seen_count = len(scope.unit.tables)
-    text = "".join(_conflict(one, table, scope, effects.rowid) for one in conflicts)
+    text = "".join(conflict_clause(one, table, scope, effects.rowid) for one in conflicts)
     # A name with a schema, such as public.items, is not hidden by its copy.
     if any(one is table or folded(one.name) in effects.stale_in_conflicts for one in scope.unit.tables[seen_count:]):
         raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")
     return text
 
 
-def _conflict(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: str) -> str:
+def conflict_clause(conflict: nodes.OnConflict, table: Relation, scope: Scope, rowid: str) -> str:
     """With the name of the rowid, the clause fails for a row that the statement has already written."""
     target = _conflict_target(conflict, table, scope)
     beside_id = _keys_beside_id(conflict, table)

@@ -77,12 +77,18 @@ def compile_tree(
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True
+    return compile_in(scope, tree, effects or Effects())
+
+
+def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects) -> Compiled:
+    """Compile a statement in its outermost scope."""
+    unit = scope.unit
     if isinstance(tree, nodes.Change):
-        text, columns, skipped, query, steps = compile_change(tree, scope, effects or Effects())
+        text, columns, skipped, query, steps = compile_change(tree, scope, effects)
     else:
         columns = (found := scope.rows(tree)).columns
         names = [one.name for one in columns]
-        text = found.subquery(names) if is_stored else found.text(names=names)
+        text = found.subquery(names) if unit.is_stored else found.text(names=names)
         skipped, query = (), ""
         steps = None
     refuse_rows(columns)

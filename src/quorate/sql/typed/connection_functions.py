@@ -25,6 +25,7 @@ from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
 from quorate.sql.typed.cluster_time import LocalMoment, cluster_time_ns, local_moment
 from quorate.sql.typed.copied_rows import CopiedRows
 from quorate.sql.typed.last_values import LastValues
+from quorate.sql.typed.routines.state import RoutineState
 from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -79,6 +80,7 @@ class ConnectionFunctions:
         connect: Callable[[], sqlite3.Connection],
     ) -> None:
         self.locks = AdvisoryLocks(session)
+        self.routines = RoutineState(engine)
         self.row_notes = RowNotes(engine)
         self.copied_rows = CopiedRows()
         engine.create_scalar_function("quorate_copied", self.copied_rows.value, 2, flags=apsw.SQLITE_DIRECTONLY)
@@ -203,7 +205,8 @@ class ConnectionFunctions:
 
     def begin_statement(self, driver: Driver) -> None:
         """See `Companion`."""
-        self._statement_start = local_moment(self._session)
+        if not driver.clock.is_held:
+            self._statement_start = local_moment(self._session)
         self._results = self._inherited
         self._inherited = {}
         self._run = _NO_RUN
@@ -213,6 +216,10 @@ class ConnectionFunctions:
             driver.abandon(why := "the connection has lost its advisory locks, because it could not renew them in time")
             self.locks.abandon()
             raise ended(why)
+
+    def fire_deferred(self) -> None:
+        """See `Companion`."""
+        self.routines.runtime().fire_deferred(is_commit=True)
 
     def before_commit(self, driver: Driver) -> None:
         """See `Companion`."""

@@ -7,10 +7,11 @@ another schema, it raises SchemaChangedError before the statement has any effect
 import contextlib
 import re
 import sqlite3
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby, islice
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar, cast
 
 import apsw
 
@@ -34,6 +35,7 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
+from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -58,7 +60,7 @@ T = TypeVar("T")
 
 _DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "refresh", "comment")
 _ADVICE: Final = {
-    **dict.fromkeys(("call", "do"), "write a stored procedure in Python instead"),
+    "call": "define a function, and call it with SELECT",
     **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
     "copy": "use executemany, or `quorate sql --import`",
     "merge": "use INSERT with ON CONFLICT",
@@ -98,6 +100,8 @@ class TypedDriver:
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
         self._advisory_locks = driver.companion.locks
         self._repeating = driver.companion.repeating
+        self._routine_state = driver.companion.routines
+        self._routine_state.caller = weakref.WeakMethod(self.routines)
         # The schema with the definitions that no other connection sees.
         self._own: TypedSchema | None = None
 
@@ -267,6 +271,12 @@ class TypedDriver:
             return Outcome((), ())
         if verb in ("listen", "unlisten", "notify"):
             raise needs_postgresql(verb.upper(), "use a stream or a queue")
+        if verb == "do":
+            if parameters:
+                raise sql_error("42P02", "DO cannot have parameters; write the values into it")
+            self._before_routine()
+            self.routines().run_block(sql)
+            return Outcome((), ())
         if verb in _ADVICE:
             raise unsupported(verb.upper(), _ADVICE[verb])
         if verb in ("vacuum", "analyze", "analyse") and not parameters:
@@ -310,20 +320,24 @@ class TypedDriver:
         return count
 
     def _run_compiled(self, parsed: Parsed, items: list[_Bound]) -> Outcome:
-        space, is_doubtful, outer = self._space, False, self._space.expected_schema
+        space, is_doubtful, outer = self._space, self.driver.is_running, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
-            if len(items) > 1 and runs_alone:
+            if len(items) > 1 and (runs_alone or (prepared.routines and prepared.routines.has_several_steps)):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             if prepared.ids:
                 self._last_values.forget(prepared.ids)
             try:
                 run = self._run_skipping if prepared.source else self._run_prepared
+                if prepared.routines is not None:
+                    run = self._run_with_routines
                 given = (with_decimals(values, prepared.decimals) for _, values in items)
                 rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
+                if parsed.bindings is not None:
+                    return Outcome(rows, cast("Any", prepared._typed_columns), count)
                 if type(items[0]) is StoredParameters:
                     return prepared.stored_outcome(schema, rows, count)
                 decode = (
@@ -333,10 +347,16 @@ class TypedDriver:
                 )
                 return Outcome(map(decode, rows) if decode else rows, prepared.columns, count)
             except (SchemaChangedError, apsw.SQLError) as error:
-                if isinstance(error, apsw.SQLError) and (is_doubtful or space.head.schema == schema.tag):
+                # A query without tables shows no version, but another client may have defined its function.
+                may_be_stale = space.head.schema != schema.tag or (
+                    _UNKNOWN_NAME.fullmatch(str(error)) and not prepared.statement.reads_content
+                )
+                if isinstance(error, apsw.SQLError) and (is_doubtful or not may_be_stale):
                     raise
                 is_doubtful = True
             except NeedsTurnError:
+                if self.driver.is_running:  # the statement that has called the function begins again
+                    raise
                 with self._repeating(), self._as_one():
                     self.driver.guarded(parsed.text, partial(self.driver.expect_pages, is_write=True))
                     outcome = self._run_compiled(parsed, items)
@@ -406,6 +426,29 @@ class TypedDriver:
                 driver.tx.roll_back_to(len(driver.tx.savepoints) - 1)
             raise
         run("COMMIT" if is_alone else "RELEASE quorate_statement")
+
+    # -- routines --------
+
+    def routines(self) -> RoutineRuntime:
+        """Return what runs functions and triggers. SQLite's calls of stored functions now come to this connection."""
+        self._routine_state.caller = weakref.WeakMethod(self.routines)
+        return RoutineRuntime(self)
+
+    def _before_routine(self) -> None:
+        if self.driver.is_running:
+            raise unsupported("a write in a function that SQL calls on the same connection")
+        self._connection._before_driven(is_write=True, is_rows=True)
+
+    def _run_with_routines(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
+        assert prepared.routines is not None, "the caller has checked that"
+        runtime = self.routines()
+        if not prepared.routines.has_several_steps:
+            return self._run_prepared(schema, prepared, items)
+        self._before_routine()
+        return runtime.run_steps(schema, prepared.routines, items[0], partial(self._run_prepared, schema, prepared))
+
+    def _run_together(self, statement: Statement, items: list[Any]) -> Outcome:
+        return self.driver.execute_together(self._connection, statement, items)
 
     # -- definitions --------
 

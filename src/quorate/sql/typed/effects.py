@@ -51,7 +51,7 @@ def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
     actions = _actions(_first_event(change), catalog)
     effects = Effects(rowid=_rowid_name(table), acts_late=_depend_on_timing(actions))
     effects = _with_triggers(effects, _first_event(change), catalog)
-    returned = _read_tables(named_tables(change.returning), change.common, catalog)
+    returned = read_tables(named_tables(change.returning), change.common, catalog)
     in_conflicts = sorted(named_tables(change.conflicts))
     if not (effects.acts_late or returned or in_conflicts):
         return effects
@@ -64,7 +64,7 @@ def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
         read_by_returning=tuple(sorted(returned)),
         stale_in_returning=frozenset(returned & changed),
         stale_in_conflicts=tuple(
-            name for name in in_conflicts if _read_tables([name], change.common, catalog) & changed
+            name for name in in_conflicts if read_tables([name], change.common, catalog) & changed
         ),
     )
 
@@ -83,6 +83,17 @@ def _has_visible_changes(name: str, catalog: Catalog) -> bool:
 
 
 # -- what a statement changes --------
+
+
+def written_tables(change: nodes.Change, catalog: Catalog) -> Iterator[tuple[str, str]]:
+    """Yield the tables that a statement or its actions may write, each with the verb."""
+    first = _first_event(change)
+    yield first.table, change.verb
+    if change.verb == "insert" and first.updated:
+        yield first.table, "update"
+    for action in _actions(first, catalog):
+        if action.name != "restrict":
+            yield action.child, "delete" if action.caused.updated is None else "update"
 
 
 def _first_event(change: nodes.Change) -> _Event:
@@ -194,7 +205,7 @@ def _needs_actions_at_once(body: TriggerBody, event: _Event, catalog: Catalog) -
     """
     if body.is_after:
         changed = {one.child for one in _actions(event, catalog) if one.name != "restrict"}
-        return body.verb != "insert" and not changed.isdisjoint(_read_tables(body.read_names, [], catalog))
+        return body.verb != "insert" and not changed.isdisjoint(read_tables(body.read_names, [], catalog))
     last = body.statements[-1]
     return any(one.child == body.table for one in _actions(_Event(last.table, last.updated), catalog))
 
@@ -208,7 +219,7 @@ def _tables_in(entry: SchemaEntry, catalog: Catalog) -> set[str]:
     return {name for name in names if catalog.by_name[name].kind != "index"}
 
 
-def _read_tables(names: Iterable[str], common: list[nodes.CommonTable], catalog: Catalog) -> set[str]:
+def read_tables(names: Iterable[str], common: list[nodes.CommonTable], catalog: Catalog) -> set[str]:
     """Return the tables behind some names, which may be those of views or of the statement's WITH."""
     tables = set()
     found = list(set(names))

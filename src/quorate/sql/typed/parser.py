@@ -99,7 +99,10 @@ class Parser(TermParser):
         if self.take("distinct on"):
             select.distinct_on = self.enclosed(self.expression)
         select.is_distinct = self.take("distinct", "all") == "distinct"
-        select.items = self.listed(self._item)
+        if self.word == "from" and self.words[self.place - 3 : self.place] == ["exists", "(", "select"]:
+            select.items = [(nodes.Constant(1), "")]
+        else:
+            select.items = self.listed(self._item)
         select.origin, select.where = self._origin("from"), self._condition("where")
         if self.take("group by"):
             if word := self.take("rollup (", "cube (", "grouping sets ("):

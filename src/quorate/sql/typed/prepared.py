@@ -20,6 +20,8 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.routines.bindings import Bindings
+from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
@@ -47,6 +49,8 @@ class Parsed(NamedTuple):
     explanation: str
     # The statement that EXPLAIN ANALYZE runs.
     analyzed: str = ""
+    # The variables of the routine that it belongs to.
+    bindings: Bindings | None = None
 
     @property
     def is_plain_insert(self) -> bool:
@@ -114,6 +118,7 @@ class Prepared:
         self.spelled: frozenset[int] = frozenset()
         self.decimals: Sequence[int] = ()
         self.steps = compiled.steps
+        self.routines: RoutinePlan | None = None
         self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
         decoders = [(at, decode) for at, one in enumerate(compiled.columns) if (decode := library.decoder(one.type))]
@@ -209,19 +214,30 @@ class TypedSchema:
         columns = {folded(row[1]): TypedColumn(row[1], DYNAMIC) for row in rows if row[6] != 1}
         self._of_engine[name] = Relation(table, columns) if rows else None
 
+    def compiled(
+        self, parsed: Parsed, types: Sequence[SqlType | None], values: Sequence[Any]
+    ) -> tuple[Compiled, RoutinePlan | None]:
+        """Compile a statement."""
+        if self.catalog.routines or parsed.bindings is not None:
+            return compile_with_routines(parsed.tree, self, self.catalog, types, values, parsed.bindings)
+        return compile_tree(parsed.tree, self, types, values, effects=effects_of(parsed.tree, self.catalog)), None
+
     def prepared(
         self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        for one in (variants := self._statements.get(key := (parsed.text, types, zone), [])):
+        for one in (variants := self._statements.get(key := (parsed.text, types, zone, parsed.bindings), [])):
             if not one.depends_on_values or one.fits(values):
                 return one
         decided, decimals = decided_types(parsed.tree, self, types)
         with in_zone(zone):
-            compiled = compile_tree(parsed.tree, self, decided, values, effects=effects_of(parsed.tree, self.catalog))
+            compiled, routines = self.compiled(parsed, decided, values)
         if parsed.explanation:
             compiled = compiled.source or compiled
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
+        if routines is not None and not parsed.explanation:
+            one.routines = routines
+            one.statement.reads_content = routines.reads_content
         one.decimals = decimals
         one.spelled = spelled_parameters(parsed.tree, self.catalog)
         self._make_room(len((one.source or one).statement.text))

@@ -27,7 +27,7 @@ def _facts(table: TableDefinition, names: Sequence[str]) -> tuple[ColumnFacts, .
     )
 
 
-class _Link:
+class KeyLink:
     """A foreign key with its statements. Their parameters are the parent's old values, and then its new ones."""
 
     def __init__(self, child: TableDefinition, constraint: ConstraintDefinition, parent: TableDefinition) -> None:
@@ -62,16 +62,32 @@ class _Link:
         return f"UPDATE OR ABORT {quoted(self.key.child)} SET {assignment} WHERE {self._has_old_values(names)}"
 
 
-RemovedKeys: TypeAlias = deque[tuple[_Link, Values, Values | None]]
+RemovedKeys: TypeAlias = deque[tuple[KeyLink, Values, Values | None]]
 """The old values of each parent, and its new ones unless it was deleted."""
 
 
 class _TableLinks(NamedTuple):
     """The foreign keys of which a table is the child, and those of which it is the parent."""
 
-    references: list[_Link]
-    referrers: list[_Link]
+    references: list[KeyLink]
+    referrers: list[KeyLink]
     has_triggers: bool
+
+    def removed_keys(
+        self, old_row: Values | None, new_row: Values | None
+    ) -> Iterator[tuple[KeyLink, Values, Values | None]]:
+        for link in self.referrers:
+            old = old_row and picked(link.key.parent_columns, old_row)
+            new = new_row and picked(link.key.parent_columns, new_row)
+            if old and old != new and None not in old:
+                yield link, old, new
+
+    def added_references(self, old_row: Values | None, new_row: Values | None) -> Iterator[tuple[KeyLink, Values]]:
+        for link in self.references:
+            old = old_row and picked(link.key.child_columns, old_row)
+            new = new_row and picked(link.key.child_columns, new_row)
+            if new and new != old and None not in new:
+                yield link, new
 
 
 class SchemaLinks:
@@ -88,8 +104,8 @@ class SchemaLinks:
             if (table := self._catalog.describe(name)) is not None:
                 for key in table.constraints:
                     if key.parent and (parent := self._catalog.describe(key.parent)) is not None:
-                        links.references.append(_Link(table, key, parent))
-                links.referrers.extend(_Link(child, key, table) for child, key in self._catalog.referrers(name))
+                        links.references.append(KeyLink(table, key, parent))
+                links.referrers.extend(KeyLink(child, key, table) for child, key in self._catalog.referrers(name))
             self._tables[name] = links
         return self._tables[name]
 
@@ -107,27 +123,17 @@ class ActionQueue:
         self._engine = engine
         self._links = links
         # The values that a child may have without a parent, as an ordered set.
-        self._in_doubt: dict[tuple[_Link, Values], None] = {}
+        self._in_doubt: dict[tuple[KeyLink, Values], None] = {}
 
     def note(self, update: apsw.PreUpdate, removed: RemovedKeys) -> None:
         """Handle a row that is about to change, and add to the removed keys of its statement."""
-        references, referrers, _ = self._links.of_table(update.table_name)
-        if not (references or referrers):
-            return
-        old_row = update.old
-        new_row = update.new
-        for link in referrers:
-            old = old_row and picked(link.key.parent_columns, old_row)
-            new = new_row and picked(link.key.parent_columns, new_row)
-            if old and old != new and None not in old:
-                removed.append((link, old, new))
-        for link in references:
-            old = old_row and picked(link.key.child_columns, old_row)
-            new = new_row and picked(link.key.child_columns, new_row)
-            if new and new != old and None not in new:
-                self._in_doubt[link, new] = None
+        links = self._links.of_table(update.table_name)
+        if links.references or links.referrers:
+            rows = (update.old, update.new)
+            removed.extend(links.removed_keys(*rows))
+            self._in_doubt.update(dict.fromkeys(links.added_references(*rows)))
 
-    def act(self, link: _Link, old: Values, new: Values | None) -> None:
+    def act(self, link: KeyLink, old: Values, new: Values | None) -> None:
         """Run the action for a removed key. `note` must see the rows that it changes."""
         execute = self._engine.execute
         action = link.constraint.on_delete if new is None else link.constraint.on_update

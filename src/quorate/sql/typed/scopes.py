@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import apsw
 
@@ -91,6 +91,16 @@ class Rows(NamedTuple):
         return self if self.is_plain and not self.volatility else self.wrapped()
 
 
+class StoredFunctions(Protocol):
+    """The functions that CREATE FUNCTION has defined."""
+
+    def knows(self, name: str) -> bool:
+        """Return whether one has a folded name."""
+
+    def compile(self, call: nodes.FunctionCall, given: list[Value], scope: Scope) -> Value:
+        """Compile a call."""
+
+
 @dataclass(slots=True)
 class Unit:
     """The compilation of one statement."""
@@ -115,6 +125,7 @@ class Unit:
     outputs: dict[int, list[Output]] = field(default_factory=dict)
     # The keys of DISTINCT ON and those of each PARTITION BY, for each SELECT.
     partitions: dict[int, list[list[nodes.Term]]] = field(default_factory=dict)
+    functions: StoredFunctions | None = None
     facts: Facts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -158,6 +169,10 @@ class Unit:
         with closing(apsw.Connection(":memory:")) as engine:
             library.install(engine)
             return literal(engine.execute(f"SELECT {self.inlined(sql, object)}").get)
+
+    def is_stored_function(self, name: str) -> bool:
+        """See `StoredFunctions`."""
+        return self.functions is not None and self.functions.knows(name)
 
     def new_alias(self) -> str:
         """Return a name that the statement does not use."""

@@ -214,7 +214,7 @@ def _is_as_stored(view: Relation, outer: Unit) -> bool:
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:
     name, alias, inner = folded(call.name), item.alias or call.name, scope.unit.new_alias()
     arguments = [scope.value(one) for one in call.arguments]
-    if is_left_to_sqlite(name, arguments):
+    if is_left_to_sqlite(name, arguments) and not scope.unit.is_stored_function(name):
         relation, text = stored_table(nodes.FromItem(name), scope)
         return f"{text}({', '.join(one.sql for one in arguments)}) AS {quoted(alias)}", Source.of(
             relation, alias, alias

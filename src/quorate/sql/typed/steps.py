@@ -33,6 +33,8 @@ _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 class SteppedWrite:
     """The `Steps` of one statement on one connection. The values are the parameters for the query of step 3."""
 
+    postpones_keys = False
+
     def __init__(self, driver: Driver, plan: StepPlan, links: SchemaLinks, values: Sequence[Any]) -> None:
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._space = driver.space

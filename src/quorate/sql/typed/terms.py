@@ -67,7 +67,7 @@ def _with_late_terms(term: Term, scope: Scope) -> str:
     """Compile a condition again if it has terms that other conditions may protect. Otherwise return the empty text."""
     facts = scope.unit.facts
     late = {id(one): delayed(facts.value(one)) for one in late_terms(term, scope)}
-    if not late or _names_one_row(term, scope):
+    if not late or names_one_row(term, scope):
         return ""
     facts.replaced.update(late)
     text = _indexed_filter(term, scope)
@@ -76,7 +76,7 @@ def _with_late_terms(term: Term, scope: Scope) -> str:
     return text
 
 
-def _names_one_row(term: Term, scope: Scope) -> bool:
+def names_one_row(term: Term, scope: Scope) -> bool:
     """Return whether a condition gives a unique key. No other index is read then, and a subquery would slow a write."""
     if len(scope.sources) != 1 or (table := scope.sources[0].relation) is None:
         return False

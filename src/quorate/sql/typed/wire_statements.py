@@ -7,7 +7,6 @@ from typing import Any, Final, NamedTuple
 
 from quorate.sql.concurrent.results import PART_COUNT
 from quorate.sql.databases.connection import Database
-from quorate.sql.typed.compiler import compile_tree
 from quorate.sql.typed.declared_parameters import DeclaredType, StoredParameters
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
@@ -67,7 +66,7 @@ def _parameter_types(parsed: Parsed, oids: tuple[int, ...], schema: TypedSchema)
     types += [DeclaredType() for _ in range(len(oids), parsed.position_count)]
     used: list[Any] = [types[int(key)] for key in parsed.keys]
     if any(one.type == UNKNOWN for one in used):
-        compile_tree(parsed.tree, schema, used, [None] * len(used))
+        schema.compiled(parsed, used, [None] * len(used))
     for one in used:
         one.decide(TEXT, "", is_varchar=False)
     for number, one in enumerate(types, 1):
@@ -83,7 +82,7 @@ def describe(connection: Database, parsed: Parsed, oids: tuple[int, ...] = ()) -
         with in_zone(connection._typed._settings.time_zone):
             types = _parameter_types(parsed, oids, schema)
             used: list[Any] = [types[int(key)] for key in parsed.keys]
-            compiled = compile_tree(parsed.tree, schema, used, [None] * len(used))
+            compiled, _ = schema.compiled(parsed, used, [None] * len(used))
         parameters = [TypedColumn("", one.type, collation=one.collation, is_varchar=one.is_varchar) for one in types]
         return StatementShape(
             [wire_column(one, schema) for one in parameters],

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.routines import trigger_definitions
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.conversions import change_type
@@ -51,7 +52,10 @@ class Alteration:
     def run(self, parser: DefinitionParser) -> None:
         """Read and run one action."""
         parser.constraints.clear()
-        if parser.take("add"):
+        trigger_definitions.refuse_pending_events(self._editor, self._name)
+        if switch := parser.take(*trigger_definitions.SWITCHES):
+            trigger_definitions.switch_triggers(self._editor, self._name, parser, switch)
+        elif parser.take("add"):
             self._add(parser)
         elif word := parser.take("drop constraint", "drop column", "drop"):
             may_lack, name, cascades = parser.take("if exists"), parser.name(), parser.cascades()
@@ -120,6 +124,7 @@ class Alteration:
     def _alter_column(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
         editor = self._editor
         if parser.take("set data type", "type"):
+            trigger_definitions.refuse_new_type(editor, self._name, column.name)
             refuse_materialized_users(editor, self._name, column.name)
             changed = with_resolved_type(editor, parser.with_type(column))
             if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
@@ -203,6 +208,7 @@ class Alteration:
             if not cascades:
                 raise refuse_dependent(f'"{name}"', f'the column "{other.name}"')
             self.drop_column(other.name, cascades=True)
+        trigger_definitions.drop_with_column(editor, self._name, column.name, cascades=cascades)
         drop_users(editor, self._name, column.name, cascades=cascades)
         for child, key in list(editor.catalog.referrers(self._name)):
             if folded(name) in map(folded, key.parent_columns):
@@ -326,4 +332,5 @@ class Alteration:
         if what == "to":
             rename_owner(editor, (old,), (new,))
         else:
+            trigger_definitions.rename_column(editor, self._name, old, new)
             rename_owner(editor, (self._name, old), (self._name, new))

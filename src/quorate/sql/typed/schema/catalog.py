@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.late_terms import computed_columns
 from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.routines.model import StoredRoutines
 from quorate.sql.typed.schema.columns import old_type, relation_of
 from quorate.sql.typed.schema.index_texts import (
     HELPER,
@@ -116,6 +117,11 @@ class Catalog:
         """Return the objects of the kind "type", "collation" or "extension". Each is stored as a view."""
         views = (one for one in self.entries if one.kind == "view" and one.name.startswith(f"{INTERNAL}{kind}_"))
         return {found.name: found for one in views if (found := note_after(Tokens(one.sql), 2, NamedDefinition))}
+
+    @cached_property
+    def routines(self) -> StoredRoutines:
+        """The functions, and the triggers that call them."""
+        return StoredRoutines(self.entries)
 
     def enums(self) -> dict[str, tuple[str, ...]]:
         """Return the labels of each enum type."""

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.sql.concurrent.deferrals import ALL, reference_name
+from quorate.sql.typed.routines import function_definitions, trigger_definitions
 from quorate.sql.typed.schema import indexes, named, tables, views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
@@ -24,6 +25,13 @@ from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import needs_postgresql, sql_error
 
 _NAMED: Final = ("type", "collation", "extension")
+_OF_ROUTINES: Final = {
+    "alter function": function_definitions.alter_function,
+    "drop function": function_definitions.drop_functions,
+    "comment on function": function_definitions.comment_on_function,
+    "alter trigger": trigger_definitions.alter_trigger,
+    "comment on trigger": trigger_definitions.comment_on_trigger,
+}
 
 
 def run_definition(site: DefinitionSite, text: str) -> None:
@@ -35,6 +43,7 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     runners = {"create": _create, "alter": _alter, "drop": _drop, "truncate": tables.truncate}
     runners |= {"comment on": _comment, "set constraints": _set_constraints, "refresh materialized view": refresh}
     runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
+    runners = _OF_ROUTINES | runners
     editor = Editor(site, text)
     verb = parser.expect(*runners)
     runners[verb](editor, parser)
@@ -46,8 +55,8 @@ def run_definition(site: DefinitionSite, text: str) -> None:
 def _refusal(parser: DefinitionParser) -> Exception:
     if parser.word == "schema":
         return needs_postgresql(f"{parser.words[0].upper()} SCHEMA", "a database has only the schema public")
-    if parser.word in ("function", "procedure", "aggregate"):
-        return unsupported("a stored procedure or function", "use a trigger with BEGIN and END, or `create_function`")
+    if parser.word in ("procedure", "aggregate"):
+        return unsupported(f"a stored {parser.word}", "use CREATE FUNCTION, or `create_aggregate`")
     return unsupported(
         parser.source(0, parser.place + 1 + (parser.word in ("materialized", "constraint", "text"))).upper()
     )
@@ -66,6 +75,10 @@ def _create(editor: Editor, parser: DefinitionParser) -> None:
         create_materialized(editor, parser)
     elif parser.take("view"):
         views.create_view(editor, parser, replaces=replaces, is_temporary=is_temporary)
+    elif parser.take("function"):
+        function_definitions.create_function(editor, parser, replaces=replaces)
+    elif ";" not in parser.words and (kind := parser.take("trigger", "constraint trigger")):
+        trigger_definitions.create_trigger(editor, parser, replaces=replaces, is_constraint=kind != "trigger")
     elif parser.take("trigger"):
         views.create_trigger(editor, parser, is_temporary=is_temporary)
     elif kind := parser.take(*_NAMED):
@@ -113,6 +126,9 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
         return
     _, may_lack, names = parser.take("concurrently"), parser.take("if exists"), parser.listed(parser.table_name)
     table, cascades = parser.table_name() if kind == "trigger" and parser.take("on") else "", parser.cascades()
+    if table and (trigger := trigger_definitions.find_trigger(editor, table, names[0])):
+        trigger_definitions.remove_trigger(editor, trigger)
+        return
     _lock_owners(editor, names, kind)
     if kind == "trigger":
         existing = {
@@ -186,13 +202,20 @@ def _set_constraints(editor: Editor, parser: DefinitionParser) -> None:
     is_deferred, space = parser.expect("deferred", "immediate") == "deferred", editor.tx.space
     modes = dict(space.deferrals.modes) if names else {ALL: is_deferred}
     for name in names:
-        if not (found := editor.catalog.constraints_named(name)):
+        triggers = [one for one in editor.catalog.routines.triggers if one.is_constraint and one.name == name]
+        if is_deferred and not all(one.is_deferrable for one in triggers):
+            raise sql_error("42809", f'constraint "{name}" is not deferrable')
+        if triggers:
+            modes[name] = is_deferred
+        if not (found := editor.catalog.constraints_named(name)) and not triggers:
             raise sql_error("42704", f'constraint "{name}" does not exist')
         for table, one in found:
             if is_deferred and not one.is_deferrable:
                 raise sql_error("42809", f'constraint "{name}" is not deferrable')
             modes[reference_name(table, one.columns) if one.parent else one.name] = is_deferred
     editor.guarded(partial(editor.tx.set_constraints, modes))
+    if editor.tx.trigger_events:
+        editor.site.routines().fire_deferred(is_commit=False)
     # SQLite can only defer all foreign keys. The transaction then checks the others after each statement.
     if is_deferred and editor.catalog.has_deferrable_reference:
         editor.site.run("PRAGMA defer_foreign_keys = ON")

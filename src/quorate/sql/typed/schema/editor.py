@@ -14,6 +14,7 @@ import apsw
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.databases.keys import repeated
+from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.later_forms import form_of_format_3
 from quorate.sql.typed.schema.model import TableDefinition
@@ -61,6 +62,10 @@ class DefinitionSite(Protocol):
         """Run a statement of SQLite, with the locks that the driver finds for it."""
         ...
 
+    def routines(self) -> Any:
+        """Return a `RoutineRuntime`."""
+        ...
+
     def catalog(self) -> Catalog:
         """Return the current schema."""
         ...
@@ -83,7 +88,12 @@ class Editor:
 
     def query(self, sql: str, parameters: Any = ()) -> list[Any]:
         """Run a statement that leaves the schema as it is."""
-        return self.guarded(lambda: self.engine.execute(sql, parameters, can_cache=False).fetchall())
+        try:
+            return self.guarded(lambda: self.engine.execute(sql, parameters, can_cache=False).fetchall())
+        except apsw.SQLError as error:
+            if str(error).startswith("no such function"):
+                self._refuse_stored_functions(sql)
+            raise
 
     def run(self, sql: str, parameters: Any = ()) -> list[Any]:
         """Run any statement."""
@@ -182,6 +192,7 @@ class Editor:
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
+        self._refuse_stored_functions(definition)
         if form := form_of_format_3(definition):
             self.require_format_3(form)
         if self.has_library and not any(name in definition for name in UNSTORABLE):
@@ -194,6 +205,14 @@ class Editor:
             if word.startswith(("pg_", DEFERS)) and not self.has_library:
                 raise _needs_upgrade(word)
         return definition
+
+    def _refuse_stored_functions(self, definition: str) -> None:
+        functions = self.catalog.routines.functions
+        tokens = Tokens(definition if functions else "")
+        for place in range(1, len(tokens)):
+            is_call = tokens[place].startswith('"') and tokens.text(place + 1, place + 2) == "("
+            if is_call and tokens.name(place) in functions:
+                raise unstorable_call(tokens.name(place))
 
     # -- changes in place --------
 

@@ -24,8 +24,8 @@ from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry,
 from quorate.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 
 NULLS_PREFIX: Final = "quorate_nulls_"
-HELPER: Final = re.compile(r"quorate_(?:nulls|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)
-"""The name of a table, index or trigger that belongs to an index."""
+HELPER: Final = re.compile(r"quorate_(?:nulls|guard|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)
+"""The name of a table, index or trigger that belongs to an index, or that of a guard."""
 WRONG_BOUNDS: Final = "range lower bound must be less than or equal to range upper bound"
 _STORED_ROW: Final = "quorate_stored"
 _CLASSES: Final = re.compile(

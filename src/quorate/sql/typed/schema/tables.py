@@ -6,6 +6,7 @@ from typing import Final
 import apsw
 from msgspec.structs import replace
 
+from quorate.sql.typed.routines.trigger_definitions import refuse_pending_events
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.editor import Editor
@@ -179,6 +180,7 @@ def drop_tables(editor: Editor, names: list[str], *, cascades: bool) -> None:
     """Drop locked tables, which may refer to each other."""
     editor.refuse_materialized(*names)
     for table in [editor.find(name, "table", "virtual") for name in names]:
+        refuse_pending_events(editor, table.name)
         for child, key in list(editor.catalog.referrers(table.name)):
             if folded(child.name) not in map(folded, names):
                 drop_reference(editor, child.name, key, table.name, cascades=cascades)
@@ -214,9 +216,15 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
         editor.lock(*(one.name for one in children))
         tables |= {folded(one.name): one for one in children}
     editor.refuse_materialized(*names)
+    triggered = [name for name in tables if editor.catalog.routines.on_table(name)]
+    for name in triggered:
+        refuse_pending_events(editor, name)
+        editor.site.routines().fire_for_truncate(name, "before")
     delete_rows(editor, tables.values())
     for table in tables.values() if restarts else ():
         for column in (one for one in table.columns if one.identity):
             identities.restart(editor, table, column)
         for sequence in owned_sequences(catalog, table.name):
             editor.site.define(f"ALTER SEQUENCE IF EXISTS {quoted(sequence)} RESTART")
+    for name in triggered:
+        editor.site.routines().fire_for_truncate(name, "after")

@@ -121,10 +121,6 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
 
 def _trigger_text(editor: Editor, trigger: TableDefinition) -> str:
     parser = DefinitionParser(trigger.query)
-    if "begin" not in parser.words:
-        raise unsupported(
-            "a trigger with a stored procedure", "write its statements between BEGIN and END, as in SQLite"
-        )
     while not parser.take("on"):
         parser.next()
     head, table = parser.source(0), editor.find(parser.table_name(), "table", "view")

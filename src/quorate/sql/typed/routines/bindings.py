@@ -1,0 +1,158 @@
+"""Shows the variables of a routine to the compiler, as the columns of an outermost scope."""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.namespaces import Source
+from quorate.sql.typed.operands import Value, coerced
+from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.routines.fragments import Fragment, rewritten
+from quorate.sql.typed.routines.variables import Cell, TransitionTable, Variables, value_of
+from quorate.sql.typed.scopes import MARK, Rows, Scope
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
+from quorate.sqlvalues import FLOAT8, UNKNOWN, SqlType, sql_error
+
+_AS_JSON: Final = {"to_jsonb": "jsonb", "to_json": "json", "row_to_json": "json"}
+# Unlike ROW(...), whole rows take two NULLs for equal.
+_ROW_COMPARISONS: Final = {"=": "is", "<>": "is not", "is": "is", "is not": "is not"}
+
+
+class RowShape(NamedTuple):
+    """The fields of a row that a statement uses, or the columns of a transition table."""
+
+    name: str
+    columns: tuple[TypedColumn, ...]
+    is_null: bool = False
+
+
+class Bindings(NamedTuple):
+    """The types of the variables in a statement. Their values are its parameters, in this order."""
+
+    singles: tuple[tuple[str, TypedColumn], ...] = ()
+    rows: tuple[RowShape, ...] = ()
+    tables: tuple[RowShape, ...] = ()
+    # In an SQL function, a column hides an argument. In PL/pgSQL, such a name is ambiguous.
+    prefers_columns: bool = False
+
+
+def late_mark(number: int) -> str:
+    """Return a parameter whose value the compiler must not look at. The sign keeps `Unit` from finding it."""
+    return f"{MARK}+{number}{MARK}"
+
+
+def bind(
+    fragment: Fragment, variables: Variables, tables: Mapping[str, TransitionTable], *, prefers_columns: bool
+) -> tuple[Bindings, list[Any]]:
+    """Return what a fragment uses, and the values."""
+    singles = []
+    rows = []
+    values = []
+    later_values = []
+    for name, used in fragment.names.items():
+        variable = variables.get(name)
+        if isinstance(variable, Cell):
+            singles.append((name, variable.column))
+            values.append(variable.value)
+        elif variable is not None:
+            cells = [cell for field, cell in variable.cells.items() if None in used or field in used]
+            rows.append(RowShape(name, tuple([one.column for one in cells]), variable.is_null))
+            later_values += [one.value for one in cells]
+    shapes = tuple(RowShape(name, one.columns) for name, one in tables.items() if name in fragment.tables)
+    later_values += [tables[one.name].rows for one in shapes]
+    return Bindings(tuple(singles), tuple(rows), shapes, prefers_columns), values + later_values
+
+
+def add_variables(bindings: Bindings, scope: Scope, marks: Iterator[str]) -> None:
+    """Fill the outermost scope."""
+    if bindings.singles:
+        scope.add(Source("", [value_of(one._replace(name=name), next(marks)) for name, one in bindings.singles]))
+    for row in bindings.rows:
+        source = Source(row.name, [value_of(one, next(marks)) for one in row.columns], qualifier=row.name)
+        source.needs_name = True
+        scope.add(source)
+    for table in bindings.tables:
+        columns = [_from_json(one, f"(value ->> {place})") for place, one in enumerate(table.columns)]
+        query = Rows(columns, after=f" FROM json_each({next(marks)})").text()
+        # SQLite can give the materialized rows an index for a join.
+        scope.common[table.name] = (f"(WITH changed AS MATERIALIZED ({query}) SELECT * FROM changed)", columns)
+
+
+def transition_table(columns: Iterable[TypedColumn], rows: Sequence[Sequence[Any]]) -> TransitionTable:
+    """Encode some rows. Floats become text, because SQLite does not read all of them back exactly."""
+    plain = [[repr(one) if isinstance(one, float) else one for one in row] for row in rows]
+    return TransitionTable(tuple(columns), json.dumps(plain, default=bytes.hex, ensure_ascii=False))
+
+
+def _from_json(column: TypedColumn, sql: str) -> Value:
+    if column.type.name == "bytea":
+        sql = f"unhex({sql})"
+    elif column.type.name in ("float4", "float8") or (column.type.name == "numeric" and column.form):
+        sql = coerced(Value(f"CAST({sql} AS TEXT)", UNKNOWN), FLOAT8).sql
+    return value_of(column, sql)
+
+
+def refuse_ambiguous(bindings: Bindings, tree: object, scope: Scope) -> None:
+    """Raise an error if the compiler has taken the name of a variable for a column."""
+    names = {("", name) for name, _ in bindings.singles}
+    names.update((row.name, folded(one.name)) for row in bindings.rows for one in row.columns)
+    for node in () if bindings.prefers_columns else walk(tree):
+        if isinstance(node, nodes.Reference) and (folded(node.table), folded(node.column)) in names:
+            mark = scope.unit.facts.mark(node)
+            if mark.role is Role.COLUMN and mark.level > scope.level:
+                text = f'column reference "{node.column}" is ambiguous; it may be a variable or a column'
+                raise sql_error("42702", text)
+
+
+class WholeRows:
+    """Replaces `NEW` and `NEW.*` by their fields."""
+
+    def __init__(self, bindings: Bindings) -> None:
+        self._rows = {one.name: one for one in bindings.rows}
+
+    def expanded(self, tree: nodes.Query | nodes.Change) -> nodes.Query | nodes.Change:
+        """Return a statement that has them only where the compiler knows whole rows."""
+        return rewritten(tree, self._changed) if self._rows else tree
+
+    def _shape(self, term: nodes.Term) -> RowShape | None:
+        match term:
+            case nodes.Star(name) | nodes.Reference("", name):
+                return self._rows.get(folded(name))
+        return None
+
+    def _fields(self, shape: RowShape) -> list[nodes.Term]:
+        return [nodes.Reference(shape.name, one.name) for one in shape.columns]
+
+    def _spread(self, *terms: nodes.Term) -> list[nodes.Term]:
+        found = []
+        for term in terms:
+            shape = self._shape(term)
+            found += self._fields(shape) if shape and isinstance(term, nodes.Star) else [term]
+        return found
+
+    def _changed(self, node: object) -> object:
+        match node:
+            case nodes.Select(items):
+                return replace(node, items=[(one, alias) for term, alias in items for one in self._spread(term)])
+            case nodes.ValueRows(rows):
+                return nodes.ValueRows([self._spread(*row) for row in rows])
+            case nodes.Operation("row", operands):
+                return nodes.Operation("row", self._spread(*operands))
+            case nodes.Operation("is null" | "is not null" as test, [term]) if shape := self._shape(term):
+                return nodes.Operation(test, [nodes.Operation("row", self._fields(shape) or [nodes.Constant(None)])])
+            case nodes.Operation(name, [left, right]) if name in _ROW_COMPARISONS:
+                if (first := self._shape(left)) and (second := self._shape(right)):
+                    return self._compared(name, first, second)
+            case nodes.FunctionCall(name, [term]) if name in _AS_JSON:
+                if (shape := self._shape(term)) and shape.is_null:
+                    return nodes.Cast(nodes.Constant(None), SqlType(_AS_JSON[name]))
+        return node
+
+    def _compared(self, operator: str, *sides: RowShape) -> nodes.Term:
+        if any(one.is_null for one in sides):
+            return nodes.Operation(operator, [nodes.Constant(None if one.is_null else 1) for one in sides])
+        return nodes.Operation(_ROW_COMPARISONS[operator], [nodes.Operation("row", self._fields(one)) for one in sides])

@@ -1,0 +1,87 @@
+"""The SQL inside a routine. An expression is kept as a query, as in PostgreSQL."""
+
+from collections.abc import Callable
+from dataclasses import fields, is_dataclass, replace
+from typing import Any, Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
+from quorate.sqlvalues import sql_error
+
+TRIGGER_ARGUMENTS: Final = "tg_argv from 1"
+"""The variable behind TG_ARGV, whose subscripts begin at 0. No other array can have that bound."""
+
+
+def rewritten(tree: Any, change: Callable[[Any], Any]) -> Any:
+    """Return a copy of a tree. Each node passes through a function, after its children."""
+    if type(tree) in (list, tuple):
+        return type(tree)(rewritten(one, change) for one in tree)
+    if isinstance(tree, dict):
+        return {name: rewritten(one, change) for name, one in tree.items()}
+    if not is_dataclass(tree) or isinstance(tree, type):
+        return tree
+    return change(replace(tree, **{one.name: rewritten(getattr(tree, one.name), change) for one in fields(tree)}))
+
+
+class Fragment:
+    """A query or a write. A query without a limit may get one, so that it neither computes nor locks unused rows."""
+
+    def __init__(self, text: str, *, row_count_max: int = 0) -> None:
+        parser = Parser(text)
+        parsed = parser.statement()
+        self._parameters = list(parser.parameters)
+        self.text = text
+        self.tree: nodes.Query | nodes.Change = rewritten(parsed, self._with_variables)
+        if row_count_max and isinstance(self.tree, nodes.Query) and self.tree.limit is None:
+            self.tree.limit = nodes.Constant(row_count_max)
+            self.text += f" LIMIT {row_count_max}"
+        # What it computes, if it is just one expression.
+        self.term: nodes.Term | None = None
+        match self.tree:
+            case nodes.Query(nodes.Select([(term, _)], None, where=None, having=None), limit=None, offset=None):
+                self.term = term
+        # The folded names that may be variables, each with the fields that follow it. None stands for the whole.
+        self.names: dict[str, dict[str | None, None]] = {}
+        self.tables: set[str] = set()
+        self.calls: set[str] = set()
+        self.needs_locks = isinstance(self.tree, nodes.Change)
+        for node in walk(self.tree):
+            self._note(node)
+        if "tg_argv" in self.names:
+            raise unsupported("this use of TG_ARGV", "use a subscript, ANY, FOREACH or TG_NARGS")
+
+    def _with_variables(self, node: object) -> object:
+        arguments = nodes.Reference("", TRIGGER_ARGUMENTS)
+        match node:
+            case nodes.Parameter(number):
+                if isinstance(key := self._parameters[number], str):
+                    raise sql_error("42601", f"syntax error at or near ':{key}'")
+                return nodes.Reference("", f"${key + 1}")
+            case nodes.Operation("subscript", [nodes.Reference("", "tg_argv"), place]):
+                return nodes.Operation("subscript", [arguments, nodes.Operation("+", [place, nodes.Constant(1)])])
+            case nodes.Quantified(right=nodes.Reference("", "tg_argv")):
+                return replace(node, right=arguments)
+            case nodes.Reference("", "tg_relid"):
+                return Parser("quote_ident(tg_table_name)::regclass::oid").expression()
+        return node
+
+    def _note(self, node: object) -> None:
+        match node:
+            case nodes.Reference("", name) | nodes.Star(name) if name:
+                self.names.setdefault(folded(name), {})[None] = None
+            case nodes.Reference(table, name):
+                self.names.setdefault(folded(table), {})[folded(name)] = None
+            case nodes.FromItem(str(name), schema):
+                self.tables.add(folded(f"{schema}.{name}" if schema not in ("", "main") else name))
+            case nodes.FunctionCall(name):
+                self.calls.add(folded(name))
+            case nodes.Query(locking=clause) if clause:
+                self.needs_locks = True
+
+
+def expression(text: str) -> Fragment:
+    """Return the query for an expression."""
+    return Fragment(f"SELECT {text}")

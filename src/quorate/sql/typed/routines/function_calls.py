@@ -1,0 +1,191 @@
+"""Compiles the calls of stored functions.
+
+SQLite calls a function that only reads. One that writes needs statements of its own, which cannot begin inside another
+one. So it runs *early*, before a statement that would call it exactly once, or *late*, for each row of a result.
+"""
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.effects import read_tables
+from quorate.sql.typed.enum_casts import check_labels
+from quorate.sql.typed.facts import Mark, Role
+from quorate.sql.typed.operands import Value, coerced, is_convertible
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.returning import named_tables
+from quorate.sql.typed.routines.grammar import program_of
+from quorate.sql.typed.routines.model import FunctionDefinition
+from quorate.sql.typed.routines.reach import Reach, reach_of
+from quorate.sql.typed.routines.state import CALL, DEPTH, PACK
+from quorate.sql.typed.routines.variables import column_for, value_of
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.terms import names_one_row
+from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sqlcore import folded
+from quorate.sqlvalues import INT4, TEXT, sql_error
+
+_ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole column of a plain SELECT"
+
+
+class EarlyCall(NamedTuple):
+    """A function, and a query for its arguments after one unused column. Its result is the next parameter."""
+
+    function: FunctionDefinition
+    arguments: str
+
+
+def _certain_calls(tree: object) -> Iterator[nodes.FunctionCall]:
+    """Yield the calls that are computed exactly once, in that order."""
+    parts: list[object] = []
+    match tree:
+        case nodes.Change(common=common, rows=rows):
+            parts = [*(one.query for one in common if folded(one.name) in named_tables(rows)), rows]
+        case nodes.Query(body, [], [], None, None) | nodes.Query(
+            nodes.Select() as body, [], [], nodes.Constant(1 | 2), None
+        ):
+            parts = [body]
+        case nodes.Select(items, None, where=None, having=None):
+            parts = [items]
+        case nodes.Select(origin=nodes.FromItem(nodes.FunctionCall() as call), where=None):
+            parts = [call]
+        case nodes.Operation("and" | "or" | "in", terms) | nodes.FunctionCall("coalesce", terms):
+            parts = [terms[:1]]
+        case nodes.Operation() | nodes.FunctionCall() | nodes.Cast() | nodes.ValueRows() | list() | tuple():
+            parts = children_of(tree)
+    for part in parts:
+        yield from _certain_calls(part)
+    if isinstance(tree, nodes.FunctionCall):
+        yield tree
+
+
+def _result_calls(tree: object) -> Iterator[nodes.FunctionCall]:
+    """Yield the calls that are computed once for each row of a result, and that nothing else depends on."""
+    match tree:
+        case nodes.Query(nodes.Select(items, is_distinct=False, distinct_on=[], group=[]), order=order, offset=None):
+            for term, alias in items:
+                if isinstance(term, nodes.FunctionCall):
+                    own = (term, nodes.Reference("", alias or term.name))
+                    if not any(key.term in own or isinstance(key.term, nodes.Constant) for key in order):
+                        yield term
+
+
+class FunctionCalls:
+    """Those of one statement."""
+
+    def __init__(self, tree: nodes.Query | nodes.Change, catalog: Catalog, marks: Iterator[str]) -> None:
+        self.is_used = False
+        self._tree = tree
+        self._catalog = catalog
+        self._functions = catalog.routines.functions
+        # All by the ids of their nodes.
+        self._marks = {id(one): next(marks) for one in _certain_calls(tree) if self._writes(one)}
+        self._early: dict[int, EarlyCall] = {}
+        self._late = {id(one): one for one in _result_calls(tree) if self._writes(one) and id(one) not in self._marks}
+
+    def _reach(self, function: FunctionDefinition) -> Reach:
+        return reach_of(program_of(function), self._catalog.routines)
+
+    def _writes(self, node: object) -> bool:
+        function = self._functions.get(folded(node.name)) if isinstance(node, nodes.FunctionCall) else None
+        return function is not None and self._reach(function).writes
+
+    def knows(self, name: str) -> bool:
+        """See `StoredFunctions`."""
+        return name in self._functions or name == DEPTH
+
+    def compile(self, call: nodes.FunctionCall, given: list[Value], scope: Scope) -> Value:
+        """See `StoredFunctions`."""
+        if folded(call.name) == DEPTH:
+            return Value(f"{DEPTH}()", INT4)
+        self.is_used = True
+        function = self._functions[folded(call.name)]
+        arguments = "".join(f", {one.sql}" for one in self._arguments(function, given, scope))
+        reach = self._reach(function)
+        result = column_for(function.result, self._catalog) if function.result else TypedColumn("", TEXT)
+        if id(call) in self._marks:
+            self._early[id(call)] = EarlyCall(function, f"SELECT 0{arguments}")
+            return value_of(result, self._marks[id(call)])
+        name = literal(folded(function.name))
+        if id(call) in self._late:
+            return value_of(result, "").renamed(f"{PACK}({name}{arguments})")
+        if reach.writes:
+            raise unsupported(f"a call of {function.name}(), which writes or locks, in this place", _ADVICE)
+        if reach.volatility:
+            scope.unit.facts.note_mark(call, Mark(reach.volatility, scope.level))
+        self._check_visibility(call, function, scope)
+        return value_of(result, f"{CALL}({name}, {_mention(reach.tables, scope)}{arguments})")
+
+    def _arguments(self, function: FunctionDefinition, given: list[Value], scope: Scope) -> list[Value]:
+        if function.is_for_triggers:
+            raise sql_error("0A000", "trigger functions can only be called as triggers")
+        columns = [column_for(one, self._catalog) for one in function.arguments]
+        omitted = function.arguments[len(given) :]
+        fits = all(is_convertible(one.type.name, own.type.name) for one, own in zip(given, columns, strict=False))
+        if not fits or len(given) > len(columns) or not all(one.default for one in omitted):
+            types = ", ".join(one.type.name for one in given)
+            wanted = ", ".join(one.type.name for one in columns)
+            raise sql_error("42883", f"function {function.name}({types}) does not exist; it takes ({wanted})")
+        defaults = [Scope(scope.unit).value(Parser(one.default).expression()) for one in omitted]
+        pairs = list(zip(given + defaults, columns, strict=True))
+        for value, column in pairs:
+            check_labels([value_of(column, "NULL"), value], scope.unit)
+        return [coerced(value, column.type, "assignment") for value, column in pairs]
+
+    def _check_visibility(self, call: nodes.FunctionCall, function: FunctionDefinition, scope: Scope) -> None:
+        """A volatile function sees the rows that its statement has written so far. Here it would see none of them."""
+        change = self._tree
+        if not isinstance(change, nodes.Change):
+            return
+        if folded(str(change.target.origin)) not in read_tables(self._reach(function).tables, [], self._catalog):
+            return
+        what = f"a call of {function.name}(), which reads the changed table,"
+        if any(one is call for one in walk([change.returning, change.conflicts])):
+            raise unsupported(f"{what} in RETURNING or ON CONFLICT", "call it in a statement of its own")
+        match change.rows:
+            case nodes.Query(nodes.ValueRows([_]) | nodes.Select(origin=None)):
+                return
+        if function.volatility == "volatile" and not (change.where and names_one_row(change.where, scope)):
+            raise unsupported(f"{what} in a write of several rows", "declare it STABLE, or write one row at a time")
+
+    def early_calls(self, scope: Scope) -> list[EarlyCall]:
+        """Return them after the compilation. Nothing else in the statement may depend on when they run."""
+        if not (self._marks or self._late):
+            return []
+        others = list(walk(self._tree, lambda node: id(node) == next(iter(self._marks), None)))
+        tables = set()
+        for node in others:
+            if isinstance(node, nodes.FunctionCall) and folded(node.name) in self._functions and not self._writes(node):
+                tables |= self._reach(self._functions[folded(node.name)]).tables
+            elif self._marks and isinstance(node, nodes.FromItem) and node is not getattr(self._tree, "target", None):
+                tables.add(folded(str(node.origin)))
+        has_effects = any(scope.unit.facts.is_marked(one, Role.EFFECT) for one in others)
+        if has_effects or read_tables(tables, [], self._catalog):
+            raise unsupported("a function that writes beside a query or another effect", "use two statements")
+        return [self._early[key] for key in self._marks]
+
+    def late_places(self, scope: Scope) -> list[int]:
+        """Return the columns of the result that have a name and arguments in place of their values."""
+        if not self._late or not isinstance(self._tree, nodes.Query):
+            return []
+        return [
+            place for place, one in enumerate(scope.unit.outputs[id(self._tree.body)]) if id(one.term) in self._late
+        ]
+
+
+def _mention(tables: set[str], scope: Scope) -> str:
+    """Return an expression that opens some tables. From that the driver learns that they have to be current."""
+    tests = ["0"]
+    for table in sorted(tables):
+        schema, _, name = table.rpartition(".")
+        select = nodes.Select([(nodes.Constant(1), "")], nodes.FromItem(name, schema))
+        with contextlib.suppress(sqlite3.ProgrammingError):  # it is an item of WITH, or the function will report it
+            tests.append(
+                Scope(scope.unit).value(nodes.Subquery(nodes.Query(select, limit=nodes.Constant(0)), "exists")).sql
+            )
+    return " + ".join(tests)

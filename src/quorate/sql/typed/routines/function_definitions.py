@@ -1,0 +1,194 @@
+"""Creates, alters and drops functions."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.sql.typed.calls import is_built_in
+from quorate.sql.typed.routines.checks import check_function
+from quorate.sql.typed.routines.firing import condition_of
+from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
+from quorate.sql.typed.routines.trigger_definitions import remove_trigger, store_trigger
+from quorate.sql.typed.routines.variables import read_type, without_modifiers
+from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.model import ColumnDefinition
+from quorate.sql.typed.schema.texts import noted
+from quorate.sql.typed.schema.views import refuse_dependent
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded, messages, quoted
+from quorate.sqlvalues import sql_error
+
+# What follows the first word of a type, and never the name of an argument.
+_IN_TYPES: Final = (",", ")", "(", "[", ".", "=", "default", "precision", "varying", "with", "without", "array")
+# These change no result, because a database has one schema and no rights on single tables.
+_WITHOUT_EFFECT: Final = (
+    *("parallel safe", "parallel restricted", "parallel unsafe", "leakproof", "not leakproof"),
+    *("security invoker", "security definer"),
+)
+
+
+def _view(name: str) -> str:
+    return FUNCTION_PREFIX + folded(name)
+
+
+def _store(editor: Editor, function: FunctionDefinition, schema: str) -> None:
+    editor.run(f"CREATE VIEW {schema}.{noted(_view(function.name), function)} AS SELECT 1 WHERE 0")
+
+
+def _remove(editor: Editor, function: FunctionDefinition) -> str:
+    """Return the schema that it was in."""
+    schema = editor.schema_of(_view(function.name))
+    editor.run(f"DROP VIEW {quoted(_view(function.name))}")
+    return schema
+
+
+def _arguments(editor: Editor, parser: DefinitionParser) -> tuple[ColumnDefinition, ...]:
+    def read() -> ColumnDefinition:
+        parser.take("in")
+        if modes := {"out", "inout", "variadic"} & {parser.word, parser.peek()}:
+            raise unsupported(f"an argument with {min(modes).upper()}")
+        name = "" if parser.peek() in _IN_TYPES else parser.name()
+        parser.take("in")
+        declared = without_modifiers(read_type(parser, editor.catalog))
+        return replace(declared, name=name, default=parser.expression_text() if parser.take("default", "=") else "")
+
+    return () if parser.take("( )") else tuple(parser.enclosed(read))
+
+
+def _types(*declared: ColumnDefinition | None) -> list[object]:
+    return [one and (one.enum or one.type, one.type.is_array, one.is_varchar) for one in declared]
+
+
+def _with_option(function: FunctionDefinition, parser: DefinitionParser) -> FunctionDefinition:
+    if word := parser.take("immutable", "stable", "volatile"):
+        return replace(function, volatility=word)
+    if word := parser.take("strict", "returns null on null input", "called on null input"):
+        return replace(function, is_strict=word != "called on null input")
+    if parser.take("cost", "owner to"):
+        parser.next()
+    elif parser.take("set search_path =", "set search_path to"):
+        parser.listed(parser.next)
+    elif not parser.take(*_WITHOUT_EFFECT):
+        raise unsupported(f"a function with {parser.source(parser.place, parser.place + 2).upper()}")
+    return function
+
+
+def _read_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition:
+    function = FunctionDefinition(parser.table_name(), arguments=_arguments(editor, parser))
+    parser.expect("returns")
+    if word := parser.take("setof", "table", "event_trigger"):
+        raise unsupported(f"RETURNS {word.upper()}", "use a view, or return an array or jsonb")
+    if parser.take("trigger", '"trigger"'):
+        function = replace(function, is_for_triggers=True)
+    elif not parser.take("void"):
+        function = replace(function, result=without_modifiers(read_type(parser, editor.catalog)))
+    while parser.word:
+        if parser.take("language"):
+            function = replace(function, language=parser.string() if parser.is_string else parser.name())
+        elif parser.take("as"):
+            function = replace(function, body=parser.string())
+        elif parser.take("return"):
+            start = parser.place
+            parser.expression()
+            function = replace(function, body=f"SELECT {parser.source(start)}", language=function.language or "sql")
+        else:
+            function = _with_option(function, parser)
+    if not function.language:
+        raise sql_error("42P13", "no language specified")
+    if function.language not in ("sql", "plpgsql"):
+        raise unsupported(f"the language {function.language}", "use sql or plpgsql")
+    if function.is_for_triggers and (function.arguments or function.language == "sql"):
+        raise sql_error("42P13", "a trigger function must be in plpgsql, and cannot have declared arguments")
+    return function
+
+
+def _require_own_name(name: str) -> None:
+    if is_built_in(folded(name)):
+        raise unsupported(f"a second function with the name {name}, which is built in,", "choose another name")
+
+
+def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool) -> None:
+    """Run CREATE FUNCTION."""
+    schema = "temp" if parser.take("pg_temp .") else "main"
+    function = _read_function(editor, parser)
+    _require_own_name(function.name)
+    if schema == "temp":
+        editor.lock(keys=[messages.DATABASE])
+    else:
+        editor.require_format_3("CREATE FUNCTION")
+    if (old := editor.catalog.routines.functions.get(folded(function.name))) is not None:
+        if _remove(editor, old) != schema or _types(*old.arguments) != _types(*function.arguments):
+            raise unsupported(f"a second function with the name {old.name}", "choose another name, or drop the first")
+        if not replaces:
+            raise sql_error("42723", f'function "{old.name}" already exists with same argument types')
+        if _types(old.result) != _types(function.result) or old.is_for_triggers != function.is_for_triggers:
+            raise sql_error("42P13", "cannot change return type of existing function")
+        function = replace(function, comment=old.comment)
+    _store(editor, function, schema)
+    check_function(editor, function)
+
+
+def _named_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition | None:
+    parser.take("pg_temp .")
+    editor.lock()
+    function = editor.catalog.routines.functions.get(folded(parser.table_name()))
+    if parser.word != "(":
+        return function
+    if function is None:
+        parser.enclosed_text()
+        return None
+    return function if _types(*_arguments(editor, parser)) == _types(*function.arguments) else None
+
+
+def _required_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition:
+    start = parser.place
+    if (function := _named_function(editor, parser)) is None:
+        raise sql_error("42883", f"function {parser.source(start)} does not exist")
+    return function
+
+
+def drop_functions(editor: Editor, parser: DefinitionParser) -> None:
+    """Run DROP FUNCTION."""
+    read = _named_function if parser.take("if exists") else _required_function
+    functions = parser.listed(lambda: read(editor, parser))
+    cascades = parser.cascades()
+    for function in dict.fromkeys(filter(None, functions)):
+        for trigger in editor.catalog.routines.triggers:
+            if folded(function.name) in (trigger.function, *condition_of(trigger).calls):
+                if not cascades:
+                    raise refuse_dependent(f"function {function.name}", f'the trigger "{trigger.name}"')
+                remove_trigger(editor, trigger)
+        _remove(editor, function)
+
+
+def alter_function(editor: Editor, parser: DefinitionParser) -> None:
+    """Run ALTER FUNCTION."""
+    function = _required_function(editor, parser)
+    schema = _remove(editor, function)
+    if parser.take("rename to"):
+        function = _renamed(editor, function, parser.name())
+    while parser.word:
+        function = _with_option(function, parser)
+    _store(editor, function, schema)
+
+
+def _renamed(editor: Editor, function: FunctionDefinition, name: str) -> FunctionDefinition:
+    _require_own_name(name)
+    if folded(name) in editor.catalog.routines.functions:
+        raise sql_error("42723", f'function "{name}" already exists')
+    for trigger in editor.catalog.routines.triggers:
+        if folded(function.name) in condition_of(trigger).calls:
+            raise unsupported(
+                f'renaming a function in the condition of the trigger "{trigger.name}"', "drop that first"
+            )
+        if trigger.function == folded(function.name):
+            store_trigger(editor, replace(trigger, function=folded(name)))
+    return replace(function, name=name)
+
+
+def comment_on_function(editor: Editor, parser: DefinitionParser) -> None:
+    """Run COMMENT ON FUNCTION."""
+    function = _required_function(editor, parser)
+    comment = "" if parser.expect("is null", "is") == "is null" else parser.string()
+    _store(editor, replace(function, comment=comment), _remove(editor, function))

@@ -1,0 +1,127 @@
+"""The ways by which a typed connection runs routines."""
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec import msgpack
+
+from quorate.sql.concurrent.workspace import SchemaChangedError
+from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed.prepared import TypedSchema
+from quorate.sql.typed.routines.compiling import RoutinePlan
+from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_events
+from quorate.sql.typed.routines.interpreter import Interpreter
+from quorate.sql.typed.routines.model import FunctionDefinition
+from quorate.sql.typed.routines.row_writes import run_query, transaction_of
+from quorate.sql.typed.routines.site import RoutineSite, Services
+from quorate.sql.typed.routines.triggered_writes import TriggerQueue
+from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlcore import folded
+from quorate.sqlvalues import sql_error
+
+
+def argument_variables(
+    function: FunctionDefinition, values: Iterable[Any], catalog: Catalog
+) -> dict[str, Cell | RowVariable]:
+    """Return the arguments by their numbers, by their names, and as fields of the name of the function."""
+    cells = [Cell(column_for(one, catalog), value) for one, value in zip(function.arguments, values, strict=False)]
+    named = {folded(one.column.name): one for one in cells if one.column.name}
+    numbered = {f"${number}": one for number, one in enumerate(cells, 1)}
+    return {folded(function.name): RowVariable(named), **named, **numbered}
+
+
+class RoutineRuntime:
+    """It has no state of its own."""
+
+    def __init__(self, site: RoutineSite) -> None:
+        self._site = site
+        self._services = Services(site)
+
+    def call(self, name: str, arguments: Sequence[Any]) -> Any:
+        """Return the result of a function with a folded name."""
+        catalog = self._services.catalog()
+        function = catalog.routines.functions.get(name)
+        if function is None or len(function.arguments) != len(arguments):
+            raise sql_error("42883", f"function {name} does not exist")
+        if function.is_strict and None in arguments:
+            return None
+        result = Interpreter(self._services, function, argument_variables(function, arguments, catalog)).run()
+        if function.result is None or result is None:
+            return None if function.language == "sql" else ""
+        return self._services.converted(result, column_for(function.result, catalog))
+
+    def _current_schema(self) -> TypedSchema:
+        """Inside a routine, the schema of its own statement is recent enough."""
+        moves = not self._services.state.call_depth
+        return self._site.driver.guarded("", partial(self._site._shown, moves=moves))
+
+    def run_block(self, text: str) -> None:
+        """Run DO."""
+        reader = Reader(text)
+        reader.expect("do")
+        language = ("language plpgsql", "language 'plpgsql'", 'language "plpgsql"')
+        reader.take(*language)
+        body = "" if reader.word == "language" else reader.string()
+        reader.take(*language)
+        if reader.word == "language":
+            raise unsupported("DO in another language than plpgsql")
+        reader.expect_end()
+        with self._site._as_one(self._site.driver.level), self._services.as_statement():
+            self._current_schema()
+            Interpreter(self._services, FunctionDefinition("", "plpgsql", body), {}).run()
+
+    def run_steps(
+        self, schema: TypedSchema, plan: RoutinePlan, given: Sequence[Any], run: Callable[[list[Any]], Outcome]
+    ) -> Outcome:
+        """Run a statement that fires triggers or calls a function that writes. `run` runs its compiled text."""
+        services = self._services
+        values = list(given)
+        if plan.write is not None:
+            services.companion.settings.require_writable(plan.write.verb.upper())
+        with self._site._as_one(self._site.driver.level), services.as_statement():
+            if plan.early_calls and self._current_schema().tag != schema.tag:
+                raise SchemaChangedError
+            for function, query in plan.early_calls:
+                [row] = run_query(services, query, values, reads_tables=plan.reads_content)
+                values.append(self.call(folded(function.name), row[1:]))
+            if plan.write is not None:
+                return TriggerQueue(services, schema).run(plan.write, values)
+            services.space.expected_schema = schema.tag
+            outcome = run([values])
+            rows = list(map(list, outcome.rows))
+            services.space.expected_schema = None
+            for row in rows:
+                for place in plan.late_places:
+                    name, *arguments = msgpack.decode(row[place])
+                    row[place] = self.call(name, arguments)
+            return outcome._replace(rows=list(map(tuple, rows)))
+
+    def fire_deferred(self, *, is_commit: bool) -> None:
+        """Fire the deferred triggers: all of them, or those that SET CONSTRAINTS has made immediate."""
+        services = self._services
+        history = transaction_of(services).trigger_events
+        done_count = 0
+        with services.as_statement():
+            while done_count < len(history):  # a trigger may add events
+                pending = pending_events(history, done_count)
+                done_count = len(history)
+                due = {at: one for at, one in pending.items() if is_commit or not is_deferred(services, one.trigger)}
+                history += due
+                for event in due.values():
+                    existing = services.catalog().routines.on_table(event.table.name)
+                    if any(one.key == event.trigger.key for one in existing):
+                        fire(services, event)
+
+    def fire_for_truncate(self, name: str, timing: str) -> None:
+        """Fire the triggers of a locked table, whose name is folded."""
+        catalog = self._services.catalog()
+        table = catalog.relation(name)
+        assert table is not None, "it is locked"
+        with self._services.as_statement():
+            for trigger in catalog.routines.fired_by(name, "truncate"):
+                event = TriggerEvent(trigger, table, "truncate")
+                if trigger.timing == timing and is_due(self._services, event):
+                    fire(self._services, event)

@@ -1,0 +1,403 @@
+"""Runs a write that fires triggers, in PostgreSQL's order (chapter 39.1 of its manual, and `trigger.c`).
+
+1. A query locks the rows and computes their new values. Only this step sees the changes of concurrent transactions.
+2. Each row passes its BEFORE triggers, and is written. Rows wait for a batch, unless a trigger could notice that.
+3. A queue runs the foreign keys and the AFTER triggers of each row, and then those of the statement. A referential
+   action is such a write again, and adds to the end of the same queue.
+"""
+
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from quorate.sql.concurrent.workspace import SchemaChangedError
+from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed.prepared import TypedSchema
+from quorate.sql.typed.referential_actions import KeyLink
+from quorate.sql.typed.routines.bindings import late_mark, transition_table
+from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
+from quorate.sql.typed.routines.model import TriggerDefinition
+from quorate.sql.typed.routines.row_writes import (
+    RowSteps,
+    WrittenRow,
+    hold_definition,
+    reserve_ids,
+    run_query,
+    transaction_of,
+    write_rows,
+)
+from quorate.sql.typed.routines.site import Services
+from quorate.sql.typed.routines.variables import TransitionTable
+from quorate.sql.typed.routines.write_plans import ROWID, WritePlan
+from quorate.sql.typed.row_notes import affected_twice
+from quorate.sql.typed.schema.errors import violation
+from quorate.sql.typed.schema.identities import rowid_column
+from quorate.sql.typed.schema.model import TableDefinition, listed
+from quorate.sql.typed.schema.texts import mentioned
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import RowChange, Values, folded, quoted
+from quorate.sqlvalues import sql_error
+
+_BATCH_COUNT: Final = 1_000
+# In PostgreSQL, foreign keys are triggers too. This name gives them their place among the others.
+_KEY_TRIGGERS: Final = "RI_ConstraintTrigger"
+
+
+def require_plain_rows(table: TableDefinition) -> None:
+    """Refuse a table whose rows cannot be written one by one."""
+    if "rowid" in table.stored or table.column(ROWID) or any(one.stored.is_virtual for one in table.columns):
+        raise unsupported(f'a trigger function that concerns "{table.name}", which has virtual columns or no rowid,')
+
+
+@dataclass(slots=True)
+class _Changed:
+    """The rows of one table and verb. Later actions add to them, until a trigger has seen them."""
+
+    changes: list[RowChange] = field(default_factory=list)
+    has_begun: bool = False
+    # The events of its AFTER STATEMENT triggers. A later action replaces those that have not fired.
+    last_events: list[TriggerEvent] = field(default_factory=list)
+    seen: tuple[TransitionTable, TransitionTable] | None = None
+
+
+class TriggerQueue:
+    """Step 3, for one statement."""
+
+    def __init__(self, services: Services, schema: TypedSchema) -> None:
+        self.services = services
+        self.schema = schema
+        self._waiting: deque[Callable[[], object]] = deque()
+        self._changed: dict[tuple[str, str], _Changed] = {}
+
+    def run(self, plan: WritePlan, values: Sequence[Any]) -> Outcome:
+        """Run a statement with all that follows from it."""
+        engine = self.services.space.engine
+        outcome = _TableWrite(self, plan, values).run()
+        last_id = engine.last_insert_rowid()
+        while self._waiting:
+            self._waiting.popleft()()
+        engine.set_last_insert_rowid(last_id)
+        return outcome
+
+    def changed(self, table: str, verb: str) -> _Changed:
+        """Return what a write adds its rows to."""
+        if (table, verb) not in self._changed or self._changed[table, verb].seen:
+            self._changed[table, verb] = _Changed()
+        return self._changed[table, verb]
+
+    def add_events(self, events: list[TriggerEvent], changed: _Changed) -> None:
+        """Add AFTER triggers."""
+        for event in events:
+            if is_deferred(self.services, event.trigger):
+                transaction_of(self.services).trigger_events.append(event)
+            else:
+                self._waiting.append(partial(self._fire, event, changed))
+
+    def _fire(self, event: TriggerEvent, changed: _Changed) -> None:
+        trigger = event.trigger
+        if not trigger.is_for_rows and not any(one is event for one in changed.last_events):
+            return
+        tables = {}
+        if trigger.old_table or trigger.new_table:
+            columns = event.table.columns.values()
+            changed.seen = changed.seen or (
+                transition_table(columns, [one.old for one in changed.changes if one.old]),
+                transition_table(columns, [one.new for one in changed.changes if one.new]),
+            )
+            tables = {folded(trigger.old_table): changed.seen[0], folded(trigger.new_table): changed.seen[1]}
+        fire(self.services, event, tables)
+
+    def add_duplicates(self, rows: dict[str, set[int]]) -> None:
+        """Add the check of deferrable unique constraints."""
+        space = self.services.space
+        self._waiting.append(partial(space.deferrals.check, space.engine, rows, with_deferred=False))
+
+    def add_keys(self, change: RowChange) -> None:
+        """Add the actions and checks of the foreign keys for a row."""
+        links = self.schema.links.of_table(change.table)
+        for link, old, new in links.removed_keys(change.old, change.new):
+            self._waiting.append(partial(self._act, link, old, new))
+        for link, values in links.added_references(change.old, change.new):
+            self._waiting.append(partial(self._check, link, values))
+
+    def _act(self, link: KeyLink, old: Values, new: Values | None) -> None:
+        action = link.constraint.on_delete if new is None else link.constraint.on_update
+        if action == "restrict":
+            self._refuse_rows(link, link.has_child, old)
+            return
+        if action != "no action":
+            _TableWrite(self, self._action_plan(link, action, is_deleted=new is None), old + (new or ())).run()
+        # PostgreSQL would leave an orphan if a trigger skips the action. The nodes accept no such commit.
+        self._check(link, old)
+
+    def _action_plan(self, link: KeyLink, action: str, *, is_deleted: bool) -> WritePlan:
+        child = self.schema.relation(folded(link.key.child))
+        assert child is not None, "it has the key"
+        if action == "cascade" and is_deleted:
+            return WritePlan(child, "delete", f"SELECT {ROWID}, * {_children(link)} FOR UPDATE")
+        names = tuple(map(folded, link.constraint.columns))
+        values = {
+            "cascade": [late_mark(len(names) + place) for place in range(len(names))],
+            "set null": ["NULL"] * len(names),
+            "set default": [child.columns[name].default for name in names],
+        }
+        query = f"SELECT {ROWID}, *, {', '.join(values[action])} {_children(link)} FOR NO KEY UPDATE"
+        return WritePlan(child, "update", query, names)
+
+    def _check(self, link: KeyLink, values: Values) -> None:
+        if self.services.space.is_immediate(link.key):
+            self._refuse_rows(link, link.has_orphan, values)
+
+    def _refuse_rows(self, link: KeyLink, query: str, values: Values) -> None:
+        """The write has locked the key, so the shown version has all its children. Others may be removing them."""
+        engine = self.services.space.engine
+        if engine.execute(query, values).get:
+            run_query(self.services, f"SELECT 1 {_children(link)} LIMIT 1 FOR SHARE", values)
+            if engine.execute(query, values).get:
+                raise self.schema.links.violation(link.key)
+
+
+def _children(link: KeyLink) -> str:
+    pairs = enumerate(zip(link.constraint.columns, link.key.parent_columns, strict=True))
+    equal = [f"{quoted(name)} = {late_mark(at)} COLLATE {quoted(like.collation)}" for at, (name, like) in pairs]
+    return f"FROM {quoted(link.key.child)} WHERE {' AND '.join(equal)}"
+
+
+class _Row(NamedTuple):
+    """A row that is about to be written."""
+
+    verb: str
+    rowid: int | None
+    old: Values | None
+    new: Values | None
+    # See `WritePlan.source`.
+    carried: Values = ()
+
+
+class _TableWrite:
+    """Steps 1 and 2, for a statement or for one referential action."""
+
+    def __init__(self, queue: TriggerQueue, plan: WritePlan, values: Sequence[Any]) -> None:
+        self._queue = queue
+        self._services = queue.services
+        self._plan = plan
+        self._values = values
+        self._table = plan.table
+        self._names = list(plan.table.columns)
+        self._routines = queue.schema.catalog.routines
+        definition = queue.schema.catalog.describe(plan.table.name)
+        assert definition is not None, "the statement was compiled for it"
+        require_plain_rows(definition)
+        self._definition = definition
+        self._generated = {place for place, one in enumerate(definition.columns) if one.generated}
+        self._verbs = [plan.verb, "update"] if plan.conflict_source else [plan.verb]
+        self._triggers = {verb: self._triggers_for(verb) for verb in self._verbs}
+        self._changed = {verb: queue.changed(plan.table.name, verb) for verb in self._verbs}
+        reaches = [own for some in self._triggers.values() for one in some for own in reaches_of(one, self._routines)]
+        self._has_writing_trigger = any(one.writes for one in reaches)
+        is_watched = self._has_writing_trigger or any(one.tables for one in reaches)
+        self._batch_count = 1 if is_watched or plan.conflict_source else _BATCH_COUNT
+        self._written: set[int] = set()
+        self._returned: list[Any] = []
+        self._count = 0
+
+    def _triggers_for(self, verb: str) -> list[TriggerDefinition]:
+        triggers = self._routines.fired_by(self._table.name, verb)
+        if verb != "update":
+            return triggers
+        updated = set(self._plan.assigned)
+        may_change_any = any(one.timing == "before" and one.is_for_rows for one in triggers)
+        for column in self._definition.columns:
+            if column.generated and (may_change_any or updated & mentioned(column.generated)):
+                updated.add(folded(column.name))
+        return [one for one in triggers if watches(one, self._table, updated)]
+
+    def _of_kind(self, verb: str, timing: str, *, is_for_rows: bool) -> list[TriggerDefinition]:
+        return [one for one in self._triggers[verb] if one.timing == timing and one.is_for_rows == is_for_rows]
+
+    def _due_events(self, verb: str, timing: str, *rows: Values | None) -> Iterator[TriggerEvent]:
+        for trigger in self._of_kind(verb, timing, is_for_rows=bool(rows)):
+            if is_due(self._services, event := TriggerEvent(trigger, self._table, verb, *rows)):
+                yield event
+
+    def run(self) -> Outcome:
+        plan = self._plan
+        hold_definition(self._services, self._table.name)
+        self._check_schema()
+        # The statement must not see what its own triggers write.
+        reads_first = self._has_writing_trigger and plan.reads_tables
+        if not reads_first:
+            self._begin()
+        found = run_query(
+            self._services, plan.source, self._values, reads_tables=plan.reads_tables, has_effects=plan.has_effects
+        )
+        self._check_schema()
+        self._begin()
+        if plan.verb == "insert":
+            rows = [_Row("insert", None, None, one) for one in found]
+        else:  # a row may have several matches in FROM
+            rows = [self._found_row(plan.verb, one) for one in {one[0]: one for one in found}.values()]
+        for start in range(0, len(rows), self._batch_count):
+            self._run_batch(self._with_ids(rows[start : start + self._batch_count]))
+        for verb in reversed(self._verbs):
+            changed = self._changed[verb]
+            changed.last_events = list(self._due_events(verb, "after"))
+            self._queue.add_events(changed.last_events, changed)
+        return Outcome(self._returned, (), self._count)
+
+    def _check_schema(self) -> None:
+        if self._services.space.head.schema != self._queue.schema.tag:
+            raise SchemaChangedError
+
+    def _begin(self) -> None:
+        for verb, changed in self._changed.items():
+            if not changed.has_begun:
+                changed.has_begun = True
+                for event in self._due_events(verb, "before"):
+                    fire(self._services, event)
+
+    def _found_row(self, verb: str, found: Values) -> _Row:
+        old = found[1 : 1 + len(self._names)]
+        rest = found[1 + len(self._names) :]
+        if verb == "delete":
+            return _Row(verb, found[0], old, None, rest)
+        given = dict(zip(self._plan.assigned, rest, strict=False))
+        return _Row(verb, found[0], old, tuple(map(given.get, self._names, old)), rest[len(given) :])
+
+    def _with_ids(self, rows: list[_Row]) -> list[_Row]:
+        """Give new rows their generated ids, if a trigger or `excluded` sees them before they are written."""
+        if self._plan.verb != "insert" or (key := rowid_column(self._definition)) is None:
+            return rows
+        place = self._names.index(folded(key.name))
+        lacking = {at: one.new for at, one in enumerate(rows) if one.new and one.new[place] is None}
+        if lacking and (self._plan.conflict_source or self._of_kind("insert", "before", is_for_rows=True)):
+            ids = reserve_ids(self._services, self._table.name, len(lacking))
+            for (at, new), number in zip(lacking.items(), ids, strict=True):
+                rows[at] = rows[at]._replace(new=(*new[:place], number, *new[place + 1 :]))
+        return rows
+
+    def _run_batch(self, rows: list[_Row]) -> None:
+        passed = []
+        try:
+            for row in rows:
+                accepted = self._after_triggers(row)
+                if accepted is not None:
+                    passed.append(accepted)
+        except sqlite3.Error:
+            self._write(passed)  # the error of an earlier row comes first
+            raise
+        self._write(passed)
+
+    def _after_triggers(self, row: _Row) -> _Row | None:
+        """Return a row as its BEFORE triggers leave it; None if one of them skips it."""
+        self._require_unchanged(row)
+        for trigger in self._of_kind(row.verb, "before", is_for_rows=True):
+            new = row.new and tuple(None if at in self._generated else one for at, one in enumerate(row.new))
+            event = TriggerEvent(trigger, self._table, row.verb, row.old, new)
+            if not is_due(self._services, event):
+                continue
+            if (result := fire(self._services, event)) is None:
+                return None
+            if row.new is not None:
+                self._require_identities(result)
+                row = row._replace(new=result)
+        self._require_unchanged(row)
+        return row
+
+    def _require_identities(self, new: Values) -> None:
+        for column, value in zip(self._table.columns.values(), new, strict=True):
+            if value is None and column.identity:  # SQLite would generate one
+                text = f'null value in column "{column.name}" violates not-null constraint'
+                raise violation("23502", text, self._table.name, column=column.name)
+
+    def _require_unchanged(self, row: _Row) -> None:
+        if self._has_writing_trigger and row.old is not None:
+            query = f"SELECT * FROM {quoted(self._table.name)} WHERE {ROWID} = ?"
+            if self._services.space.engine.execute(query, (row.rowid,)).fetchall() != [row.old]:
+                text = f"tuple to be {row.verb}d was already modified by an operation triggered by the current command"
+                raise sql_error("27000", f"{text}; change other rows in an AFTER trigger")
+
+    # -- writing --------
+
+    def _written_places(self, row: _Row) -> list[int]:
+        if row.new is None:
+            return []
+        places = [place for place in range(len(row.new)) if place not in self._generated]
+        if row.old is None:
+            return places
+        differing = [at for at in places if self._names[at] in self._plan.assigned or row.old[at] != row.new[at]]
+        return differing or places
+
+    def _write(self, rows: list[_Row]) -> None:
+        for places, group in groupby(rows, self._written_places):
+            alike = list(group)
+            verb = alike[0].verb
+            names = [self._names[at] for at in places]
+            items = [[one.new[at] for at in places] if one.new else [] for one in alike]
+            if verb != "insert":
+                items = [[*item, one.rowid] for item, one in zip(items, alike, strict=True)]
+            guards = [one.guard(verb) for one in self._routines.on_table(self._table.name)]
+            steps = RowSteps(self._services, guards, postpones_keys=self._concerns_keys(verb, names))
+            results = write_rows(self._services, self._statement(verb, names), items, steps)
+            for row, written in zip(alike, results, strict=True):
+                if written.conflict is not None:
+                    self._update_conflicting(row, written.conflict)
+                else:
+                    self._on_written(row, written, with_keys=steps.postpones_keys)
+
+    def _statement(self, verb: str, names: list[str]) -> str:
+        table = quoted(self._table.name)
+        marks = ", ".join(["?"] * len(names))
+        if verb == "insert":
+            alias = f" AS {quoted(self._plan.alias)}" if self._plan.conflict else ""
+            return f"INSERT INTO {table}{alias} {listed(names)} VALUES ({marks}){self._plan.conflict}"
+        if verb == "update":
+            return f"UPDATE {table} SET {listed(names)} = ({marks}) WHERE {ROWID} = ?"
+        return f"DELETE FROM {table} WHERE {ROWID} = ?"
+
+    def _concerns_keys(self, verb: str, names: list[str]) -> bool:
+        """Return whether SQLite could check a foreign key or run its action, which would be too early."""
+        space = self._services.space
+        links = self._queue.schema.links.of_table(self._table.name)
+        written = {*names, *(self._names[place] for place in self._generated)}
+        keys = [one.key for one in links.references if written.intersection(map(folded, one.constraint.columns))]
+        for link in () if verb == "insert" else links.referrers:
+            if verb == "delete" or written.intersection(map(folded, link.constraint.parent_columns)):
+                if {link.constraint.on_delete, link.constraint.on_update} != {"no action"}:
+                    return space.has_foreign_keys
+                keys.append(link.key)
+        return space.has_foreign_keys and any(map(space.is_immediate, keys))
+
+    def _update_conflicting(self, proposed: _Row, rowid: int) -> None:
+        assert proposed.new is not None, "it was to be inserted"
+        if rowid in self._written:
+            raise affected_twice()
+        found = self._run_piece(self._plan.conflict_source, (*proposed.new, rowid))
+        self._run_batch([self._found_row("update", one) for one in found])
+
+    def _run_piece(self, query: str, values: Values) -> list[Any]:
+        return run_query(self._services, query, [*self._values, *values], reads_tables=self._plan.reads_late)
+
+    def _on_written(self, row: _Row, written: WrittenRow, *, with_keys: bool) -> None:
+        queue = self._queue
+        for other in written.others if with_keys else ():
+            queue.add_keys(other)
+        if (change := written.change) is None:
+            return
+        self._count += 1
+        self._written.add(change.new_rowid)
+        changed = self._changed[row.verb]
+        changed.changes.append(change)
+        events = list(self._due_events(row.verb, "after", change.old, change.new))
+        queue.add_events([one for one in events if one.trigger.name < _KEY_TRIGGERS], changed)
+        if with_keys:
+            queue.add_keys(change)
+        if written.duplicates:
+            queue.add_duplicates(written.duplicates)
+        queue.add_events([one for one in events if one.trigger.name >= _KEY_TRIGGERS], changed)
+        if self._plan.returning:
+            self._returned += self._run_piece(self._plan.returning, (change.new or change.old or ()) + row.carried)

@@ -1,0 +1,233 @@
+CREATE TABLE item (id serial PRIMARY KEY, name varchar(8) UNIQUE, n int DEFAULT 1 CHECK (n < 100), price numeric(6, 2))
+CREATE TABLE log (id serial PRIMARY KEY, what text)
+CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+  RAISE NOTICE '% % % % %: % > % (%, %)', TG_NAME, TG_WHEN, TG_LEVEL, TG_OP, TG_TABLE_NAME, OLD, NEW, TG_NARGS, TG_ARGV[0];
+  RETURN coalesce(NEW, OLD); END $$
+
+-- blocks
+DO $$ DECLARE a int := 2.5; b text; c CONSTANT numeric(5,1) NOT NULL DEFAULT a * 1.26; d date = '2020-01-31'; e item.price%TYPE := 1;
+  f a%TYPE := '7'; g bool := 1; BEGIN b := a > 1; -- a comment; with 'quotes
+  RAISE NOTICE '% % % % % % % %% % %', a, b, c, d + 1, e, f, g, NULL, ARRAY['a b', NULL]; END $$
+DO LANGUAGE plpgsql $$ DECLARE a int := 1; BEGIN DECLARE a int := a + 1; BEGIN RAISE INFO '%', a; END; RAISE WARNING '%', a; END; $$
+DO $$ DECLARE m int := 4; t text; BEGIN FOR i IN 1..m LOOP CONTINUE WHEN i = 2; RAISE NOTICE '%', i; END LOOP;
+  FOR i IN REVERSE m..1 BY 2 LOOP RAISE NOTICE '%', i; END LOOP; FOR i IN 2..1 LOOP NULL; END LOOP; RAISE NOTICE '%', FOUND;
+  WHILE m > 0 LOOP m := m - 3; END LOOP; LOOP m = m + 1; EXIT WHEN m > 2; END LOOP;
+  FOREACH t IN ARRAY ARRAY['x', 'y'] LOOP CASE t WHEN 'z', 'x' THEN RAISE NOTICE 'x%', m; ELSE RETURN; END CASE; END LOOP; RAISE 'no'; END $$
+DO $$ BEGIN IF NULL THEN RAISE 'a'; ELSIF (CASE WHEN true THEN false END) THEN RAISE 'b'; ELSE RAISE NOTICE 'c'; END IF; END $$
+DO $$ DECLARE r record; w item; k bigint; t text; BEGIN INSERT INTO item (name, price) VALUES ('a', 1.5), ('b"', NULL);
+  GET DIAGNOSTICS k = ROW_COUNT; SELECT * INTO w FROM item ORDER BY id DESC; RAISE NOTICE '% % %', k, w, FOUND;
+  SELECT INTO r id, name FROM item WHERE false; RAISE NOTICE '% % %', r, FOUND, r IS NULL;
+  FOR r IN SELECT * FROM item ORDER BY id LIMIT k LOOP UPDATE item SET n = n + r.id WHERE id = r.id RETURNING n, price INTO k, t;
+  RAISE NOTICE '% %', k, t; END LOOP; w.id := 9; w.name := 'c'; INSERT INTO item VALUES (w.*);
+  SELECT sum(k) INTO k FROM item; PERFORM 1 FROM item WHERE id = 99; RAISE NOTICE '% % %', k, FOUND, to_jsonb(w);
+  EXECUTE format('SELECT %I FROM item WHERE id = $1', 'name') INTO STRICT t USING 9; RAISE NOTICE '%', t; END $$
+DO $$ BEGIN PERFORM FROM item; IF FOUND AND EXISTS (SELECT FROM item) THEN ALTER TABLE log ADD more int; INSERT INTO log (more) VALUES (1); END IF; END $$
+DO $$ BEGIN CREATE TYPE mood AS ENUM ('sad', 'glad'); EXCEPTION WHEN duplicate_object THEN NULL; END $$
+DO $$ BEGIN CREATE TYPE mood AS ENUM ('x'); EXCEPTION WHEN duplicate_object THEN RAISE NOTICE '%', SQLSTATE; END $$
+DO $$ DECLARE m mood := 'sad'; BEGIN RAISE NOTICE '%', m < 'glad'; END $$
+!DO $$ DECLARE m mood := 'mad'; BEGIN END $$
+DO $$ DECLARE k int := 0; BEGIN UPDATE item SET n = 5; BEGIN k := 1; UPDATE item SET n = 6; UPDATE item SET name = 'a';
+  EXCEPTION WHEN division_by_zero OR integrity_constraint_violation THEN RAISE NOTICE '% % %', k, SQLSTATE, SQLERRM; END; END $$
+!DO $$ BEGIN DELETE FROM item; RAISE EXCEPTION 'no %', 1 USING HINT = 'h', DETAIL = 'd' || 1; END $$
+SELECT * FROM item ORDER BY id
+SELECT * FROM log
+!DO $$ BEGIN PERFORM 1 / 0; EXCEPTION WHEN OTHERS THEN RAISE; END $$
+!DO $$ BEGIN RAISE unique_violation USING MESSAGE = 'm'; END $$
+!DO $$ BEGIN RAISE 'x' USING ERRCODE = 'AB123'; END $$
+!DO $$ BEGIN ASSERT false; EXCEPTION WHEN OTHERS THEN END $$
+!DO $$ DECLARE k int; BEGIN SELECT id INTO STRICT k FROM item; END $$
+!DO $$ DECLARE k int; BEGIN SELECT id INTO STRICT k FROM item WHERE false; END $$
+!DO $$ DECLARE k int; BEGIN DELETE FROM item RETURNING id INTO k; END $$
+!DO $$ DECLARE n int; BEGIN DELETE FROM item WHERE n = n; END $$
+!DO $$ DECLARE t varchar(2) := 'abc'; BEGIN END $$
+!DO $$ DECLARE t int NOT NULL := 1; BEGIN t := NULL; END $$
+!DO $$ DECLARE t CONSTANT int := 1; BEGIN t := 2; END $$
+!DO $$ BEGIN SELECT 1; END $$
+!DO $$ BEGIN x := 1; END $$
+!DO $$ BEGIN CASE WHEN false THEN END CASE; END $$
+!DO $$ BEGIN PERFORM missing(); END $$
+!DO $$ BEGIN EXECUTE 'PRAGMA foreign_keys = OFF'; END $$
+?DO $$ BEGIN CREATE SCHEMA other; EXCEPTION WHEN OTHERS THEN END $$
+BEGIN READ ONLY
+DO $$ BEGIN PERFORM 1 FROM item; END $$
+!DO $$ BEGIN DELETE FROM item; END $$
+ROLLBACK
+SET statement_timeout = 50
+!DO $$ BEGIN LOOP BEGIN PERFORM 1; EXCEPTION WHEN OTHERS THEN END; END LOOP; END $$
+
+-- functions
+INSERT INTO item (name, price) VALUES ('a', 1.5), ('b', NULL)
+CREATE FUNCTION gross(net numeric(3, 1), rate double precision DEFAULT 0.25) RETURNS numeric IMMUTABLE STRICT RETURN net * (1 + rate)
+CREATE FUNCTION named(id int) RETURNS text LANGUAGE sql STABLE AS 'SELECT name FROM item WHERE id = named.id AND id = $1'
+CREATE FUNCTION fact(k int) RETURNS bigint AS $$ BEGIN IF k < 2 THEN RETURN 1; END IF; RETURN k * fact(k - 1); END $$ LANGUAGE 'plpgsql'
+SELECT gross(price), public.gross(100.25, '1'), named(id + 1), fact(20) FROM item WHERE fact(id) > 0 ORDER BY named(id) DESC
+SELECT * FROM named(1)
+!SELECT fact(NULL)
+!SELECT fact(1.5)
+!SELECT tell()
+CREATE FUNCTION total() RETURNS int LANGUAGE sql STABLE AS 'SELECT sum(n) FROM item'
+UPDATE item SET n = total()
+INSERT INTO item (n) VALUES (total()), (total())
+ALTER FUNCTION total VOLATILE
+UPDATE item SET n = total() WHERE id = 1
+?UPDATE item SET n = total()
+CREATE FUNCTION note(t text) RETURNS int LANGUAGE sql AS 'INSERT INTO log (what) VALUES (t) RETURNING id'
+SELECT note('a') + note(note('b')::text), note((1 + 1)::text)
+SELECT note((SELECT max(what) FROM log))
+SELECT * FROM note('from')
+SELECT id, note(name) FROM item ORDER BY id DESC LIMIT 3
+INSERT INTO item (n) VALUES (note('x')) RETURNING n
+?SELECT 1 FROM item WHERE note(name) > 0
+?SELECT note('a'), (SELECT count(*) FROM log)
+CREATE FUNCTION nothing() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM note('void'); END $$
+CREATE FUNCTION less() RETURNS void LANGUAGE sql AS $$ DELETE FROM log WHERE id = 1 $$
+CREATE FUNCTION no_number() RETURNS int LANGUAGE sql AS 'SELECT NULL::int'
+SELECT nothing(), less(), no_number()
+SELECT * FROM log ORDER BY id
+SELECT * FROM item ORDER BY id
+CREATE FUNCTION pg_temp.is_number(t text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM t::int; RETURN true;
+  EXCEPTION WHEN invalid_text_representation THEN RETURN false; END $$
+DELETE FROM log WHERE pg_temp.is_number(what)
+DROP FUNCTION pg_temp.is_number(text)
+!CREATE FUNCTION fact(k int) RETURNS bigint RETURN 1
+!CREATE OR REPLACE FUNCTION fact(k int) RETURNS text RETURN 1
+CREATE OR REPLACE FUNCTION fact(k int) RETURNS bigint LANGUAGE plpgsql AS 'BEGIN END'
+!SELECT fact(1)
+!CREATE FUNCTION bad() RETURNS int LANGUAGE sql AS 'SELECT now()'
+!CREATE FUNCTION bad() RETURNS int LANGUAGE sql AS 'SELECT 1 FROM missing'
+!DROP FUNCTION fact(text)
+DROP FUNCTION IF EXISTS fact(integer), missing(int)
+!SELECT fact(1)
+
+-- what is refused when it is defined
+CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1
+?CREATE FUNCTION one(int) RETURNS int RETURN 1
+?CREATE FUNCTION lower(int) RETURNS int RETURN 1
+?CREATE FUNCTION f(OUT a int) RETURN 1
+?CREATE FUNCTION f(a item) RETURNS int RETURN 1
+?CREATE FUNCTION f() RETURNS SETOF int LANGUAGE sql AS 'SELECT 1'
+?CREATE FUNCTION f() RETURNS int SET timezone = 'UTC' RETURN 1
+?CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS $$ DECLARE c CURSOR FOR SELECT 1; BEGIN END $$
+?CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS $$ BEGIN IF false THEN COMMIT; END IF; END $$
+?CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_notify('a', 'b'); END $$
+?CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN TRUNCATE log; END $$
+CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_notify('a', NEW.name); END $$
+?CREATE TRIGGER t AFTER INSERT ON item FOR EACH ROW EXECUTE FUNCTION f()
+?CREATE VIEW v AS SELECT one()
+?CREATE INDEX ON item ((n + one()))
+?ALTER TABLE item ALTER n SET DEFAULT one()
+?ALTER TABLE item ADD CHECK (n > one())
+?CREATE TABLE other (n int DEFAULT one())
+
+-- the order of triggers
+CREATE TABLE part (id int PRIMARY KEY, item int REFERENCES item ON DELETE CASCADE ON UPDATE CASCADE, up int REFERENCES part ON DELETE SET NULL)
+DO $$ DECLARE t text; w text; BEGIN FOREACH t IN ARRAY '{item,part}'::text[] LOOP FOREACH w IN ARRAY '{before,after}'::text[] LOOP
+  EXECUTE format('CREATE TRIGGER r_%s %s INSERT OR UPDATE OR DELETE ON %I FOR EACH ROW EXECUTE FUNCTION tell(7, x)', w, w, t);
+  EXECUTE format('CREATE TRIGGER s_%s %s INSERT OR UPDATE OR DELETE OR TRUNCATE ON %I EXECUTE PROCEDURE tell()', w, w, t);
+  END LOOP; END LOOP; END $$
+INSERT INTO item (name, price) VALUES ('a', 1.005), ('b', 2) RETURNING *
+SELECT currval('item_id_seq')
+INSERT INTO part VALUES (1, 1, 2), (2, 2, NULL), (3, 2, 1)
+!INSERT INTO part VALUES (4, 1, NULL), (5, 9, NULL)
+INSERT INTO item AS i (name) VALUES ('c'), ('a'), ('b') ON CONFLICT (name) DO UPDATE SET n = excluded.id WHERE i.id = 1 RETURNING id, n
+INSERT INTO item (name) VALUES ('c'), ('d') ON CONFLICT DO NOTHING RETURNING id
+!INSERT INTO item (name) VALUES ('e'), ('e') ON CONFLICT (name) DO UPDATE SET n = 2 WHERE false
+UPDATE item SET n = 0 WHERE false
+UPDATE item SET id = 20 WHERE id = 2
+UPDATE item i SET (n, price) = (SELECT p.id, i.n) FROM part p WHERE p.item = i.id AND p.id = 1 RETURNING *
+WITH gone AS (SELECT 20 AS id) DELETE FROM item USING gone WHERE gone.id = item.id RETURNING name, gone.id
+SELECT * FROM part
+TRUNCATE item CASCADE
+INSERT INTO item DEFAULT VALUES
+?INSERT OR REPLACE INTO item (id) VALUES (1)
+
+-- triggers that change and skip rows
+ALTER TABLE item ADD twice int GENERATED ALWAYS AS (n * 2) STORED, ADD words tsvector, ADD ratio float8 DEFAULT 1, ADD data bytea
+CREATE FUNCTION fix() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF NEW.n = 0 THEN RETURN NULL; END IF;
+  NEW.n := least(NEW.n, 99); NEW.price := NEW.ratio / 3 + (SELECT count(*) FROM item); NEW.name = coalesce(NEW.name, 'no' || NEW.id); RETURN NEW; END $$
+CREATE TRIGGER a BEFORE INSERT OR UPDATE OF n ON item FOR EACH ROW EXECUTE FUNCTION fix()
+CREATE TRIGGER b BEFORE INSERT OR UPDATE ON item FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(words, 'pg_catalog.english', name, name)
+CREATE TRIGGER c AFTER UPDATE ON item FOR EACH ROW WHEN (OLD.* IS DISTINCT FROM NEW.*) EXECUTE FUNCTION tell()
+INSERT INTO item (name, n) VALUES ('dogs', 500), ('x', 0), (NULL, 2) RETURNING *
+UPDATE item SET name = name
+UPDATE item SET words = NULL, data = 'a', ratio = 0.1 WHERE id = 1
+UPDATE item SET n = n - 2 RETURNING *
+CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN UPDATE item SET ratio = -1 WHERE id = OLD.id;
+  IF OLD.id = 1 THEN RETURN OLD; END IF; RETURN NULL; END $$
+CREATE TRIGGER d BEFORE DELETE ON item FOR EACH ROW EXECUTE FUNCTION keep()
+DELETE FROM item WHERE id = 3 RETURNING id
+!DELETE FROM item WHERE id = 1
+CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+  INSERT INTO log (what) SELECT to_jsonb(a) || jsonb_build_object('was', b.price) FROM a JOIN b USING (id) WHERE a.* IS DISTINCT FROM b.* ORDER BY id; RETURN NULL; END $$
+CREATE OR REPLACE TRIGGER c AFTER UPDATE ON item REFERENCING OLD TABLE b NEW TABLE AS a FOR EACH STATEMENT EXECUTE FUNCTION audit()
+UPDATE item SET price = price * 2
+SELECT * FROM log ORDER BY id
+CREATE FUNCTION again() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log (what) VALUES (pg_trigger_depth()); RETURN NEW; END $$
+CREATE TRIGGER e BEFORE INSERT ON log FOR EACH ROW WHEN (pg_trigger_depth() < 20) EXECUTE FUNCTION again()
+INSERT INTO log DEFAULT VALUES
+CREATE OR REPLACE TRIGGER e AFTER INSERT ON log FOR EACH ROW EXECUTE FUNCTION again()
+!INSERT INTO log DEFAULT VALUES
+SELECT * FROM log ORDER BY id
+
+-- deferred triggers and constraints
+CREATE CONSTRAINT TRIGGER late AFTER INSERT ON item DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION tell()
+INSERT INTO item (n) VALUES (1)
+BEGIN
+INSERT INTO item (n) VALUES (2)
+SAVEPOINT s
+INSERT INTO item (n) VALUES (3)
+SET CONSTRAINTS late IMMEDIATE
+INSERT INTO item (n) VALUES (4)
+ROLLBACK TO s
+!ALTER TABLE item ADD more int
+ROLLBACK TO s
+COMMIT
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'kept %', OLD.id; END $$
+CREATE CONSTRAINT TRIGGER kept AFTER DELETE ON item DEFERRABLE FOR EACH ROW EXECUTE FUNCTION refuse()
+!DELETE FROM item
+BEGIN
+SET CONSTRAINTS ALL DEFERRED
+DELETE FROM item
+!COMMIT
+ALTER TABLE item ADD UNIQUE (n) DEFERRABLE
+CREATE TRIGGER b BEFORE UPDATE ON item FOR EACH ROW EXECUTE FUNCTION tell()
+UPDATE item SET n = 3 - n
+!UPDATE item SET n = 3
+BEGIN
+SET CONSTRAINTS ALL IMMEDIATE
+UPDATE item SET n = 3 - n
+COMMIT
+SELECT * FROM item ORDER BY id
+
+-- changes of the schema
+CREATE TRIGGER t BEFORE UPDATE OF n ON item FOR EACH ROW WHEN (new.price > 0) EXECUTE FUNCTION tell()
+CREATE TRIGGER t AFTER INSERT ON log FOR EACH ROW EXECUTE FUNCTION tell()
+!CREATE TRIGGER t AFTER INSERT ON log EXECUTE FUNCTION tell()
+!CREATE TRIGGER u AFTER INSERT ON log EXECUTE FUNCTION missing()
+!CREATE TRIGGER u AFTER INSERT ON log FOR EACH ROW WHEN (old.id > 0) EXECUTE FUNCTION tell()
+!CREATE TRIGGER u AFTER INSERT ON log FOR EACH ROW WHEN (new.missing > 0) EXECUTE FUNCTION tell()
+COMMENT ON TRIGGER t ON item IS 'it''s */ here'
+INSERT INTO item (price) VALUES (1)
+BEGIN
+ALTER TABLE item RENAME n TO m
+ALTER TABLE item RENAME price TO "Cost"
+ALTER TABLE item RENAME TO thing
+ALTER TABLE thing ALTER name TYPE int USING 5
+ALTER FUNCTION tell() RENAME TO say
+ALTER TRIGGER t ON thing RENAME TO u
+UPDATE thing SET m = 2
+COMMIT
+!ALTER TABLE thing ALTER m TYPE bigint
+!ALTER TABLE thing DROP "Cost"
+ALTER TABLE thing DROP name, DISABLE TRIGGER u
+UPDATE thing SET m = 3
+ALTER TABLE thing ENABLE TRIGGER USER
+UPDATE thing SET m = 4
+ALTER TABLE thing DROP "Cost" CASCADE
+UPDATE thing SET m = 5
+!DROP TRIGGER u ON thing
+DROP TRIGGER IF EXISTS u ON missing
+!DROP FUNCTION say
+INSERT INTO log DEFAULT VALUES
+DROP FUNCTION say CASCADE
+INSERT INTO log DEFAULT VALUES
