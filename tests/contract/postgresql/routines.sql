@@ -137,7 +137,7 @@ UPDATE item SET id = 20 WHERE id = 2
 UPDATE item i SET (n, price) = (SELECT p.id, i.n) FROM part p WHERE p.item = i.id AND p.id = 1 RETURNING *
 WITH gone AS (SELECT 20 AS id) DELETE FROM item USING gone WHERE gone.id = item.id RETURNING name, gone.id
 SELECT * FROM part
-TRUNCATE item CASCADE
+TRUNCATE item RESTART IDENTITY CASCADE
 INSERT INTO item DEFAULT VALUES
 ?INSERT OR REPLACE INTO item (id) VALUES (1)
 

@@ -114,7 +114,6 @@ def test_what_cannot_come_is_listed_before_any_change(shell, source, ours):
     lines = [line for line in result.stderr.splitlines() if not line.startswith("checking ")]
     assert [line.split(":")[0].removeprefix("cannot copy ") for line in lines] == [
         "constraint part_n_key on table part",
-        "function hex(integer)",
         "index local",
         "materialized view other.kept",
         "table other.far",

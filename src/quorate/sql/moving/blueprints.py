@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from quorate.kernel.errors import UsageError
+from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.sequences import SequenceRow
 from quorate.sql.typed.syntax import literal
@@ -95,6 +96,21 @@ class Blueprint:
         """Add a constraint other than the primary key."""
         statement = f"ALTER TABLE {quoted(table)} ADD CONSTRAINT {quoted(name)} {text}"
         self.after_tables.append(Definition(table, f"constraint {name} of {table}", statement))
+
+    def add_function(self, name: str, text: str, comment: str | None) -> None:
+        """Add a function."""
+        if comment:
+            text += f"; COMMENT ON FUNCTION {quoted(name)} IS {literal(comment)}"
+        self.after_tables.append(Definition(f"{name}()", f"function {name}", text))
+
+    def add_trigger(self, table: str, name: str, text: str, state: str, comment: str | None) -> None:
+        """Add a trigger. django-pgtrigger recognizes its own by their comments."""
+        if state != "O":
+            switch = next(one for one, own in SWITCHES.items() if own == state)
+            text += f"; ALTER TABLE {quoted(table)} {switch} {quoted(name)}"
+        if comment:
+            text += f"; COMMENT ON TRIGGER {quoted(name)} ON {quoted(table)} IS {literal(comment)}"
+        self.after_tables.append(Definition(table, f"trigger {name} of {table}", text))
 
     def add_table(self, table: TableDefinition) -> None:
         """Add a table with its comments."""

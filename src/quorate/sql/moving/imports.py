@@ -77,7 +77,8 @@ def import_postgresql(
 def _attempt(typed: Database, functions: set[str], text: str) -> str:
     # SQLite may have another function of the same name. PostgreSQL prints a call without a space.
     tokens = Tokens(text, TYPED_SOURCE)
-    if called := functions.intersection(tokens.name(at - 1) for at in tokens.closing if tokens.texts[at] == "("):
+    called = functions.intersection(tokens.name(at - 1) for at in tokens.closing if tokens.texts[at] == "(")
+    if called and tokens[1] not in ("function", "trigger", "constraint"):
         return f"it calls the stored function {min(called)}"
     try:
         typed.execute(text)

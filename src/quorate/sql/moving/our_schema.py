@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition
+from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
@@ -93,6 +94,10 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
                 plan.counters[table.name, column.name] = sequences.pop(Reader(own).table_name())
     for row in sequences.values():
         plan.add_sequence(row)
+    for function in catalog.routines.functions.values():
+        plan.add_function(function.name, function_source(function), function.comment)
+    for trigger in catalog.routines.triggers:
+        plan.add_trigger(trigger.table, trigger.name, trigger_source(trigger), trigger.state, trigger.comment)
     triggers = (one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name))
     plan.losses += [f"trigger {one.name} of {one.table}: PostgreSQL needs a stored function for it" for one in triggers]
     return plan

@@ -59,13 +59,19 @@ WHERE indisvalid AND indexrelid NOT IN (SELECT conindid FROM pg_constraint WHERE
 _VIEWS: Final = "SELECT relname, pg_get_viewdef(oid) FROM relations WHERE is_here AND relkind = 'v' ORDER BY oid"
 _MATERIALIZED: Final = """SELECT relname, pg_get_viewdef(oid), relispopulated
 FROM relations WHERE is_here AND relkind = 'm' ORDER BY oid"""
+_FUNCTIONS: Final = """SELECT proname, pg_get_functiondef(oid), quote_ident(current_schema()),
+  obj_description(oid, 'pg_proc') FROM pg_proc
+WHERE prokind = 'f' AND pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended) ORDER BY oid"""
+_TRIGGERS: Final = """SELECT relname, tgname, pg_get_triggerdef(g.oid, true), tgenabled::text,
+  obj_description(g.oid, 'pg_trigger')
+FROM relations t JOIN pg_trigger g ON tgrelid = t.oid WHERE is_here AND NOT tgisinternal ORDER BY 1, 2"""
 _LOSSES: Final = """SELECT pg_describe_object(class, id, 0) || ': ' || reason FROM (
   SELECT 'pg_class'::regclass::oid, oid, CASE WHEN is_here THEN 'not supported' ELSE 'it is in another schema' END
     FROM relations WHERE relkind = 'f' OR NOT is_here AND relkind IN ('r', 'p', 'v', 'm')
-  UNION ALL SELECT tableoid, oid, 'stored procedures are not supported' FROM pg_proc
-    WHERE pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
-  UNION ALL SELECT tableoid, oid, 'it calls a stored procedure' FROM pg_trigger
-    WHERE NOT tgisinternal AND tgrelid IN (SELECT oid FROM relations WHERE is_here UNION TABLE parts)
+  UNION ALL SELECT tableoid, oid, 'not supported' FROM pg_proc
+    WHERE prokind <> 'f' AND pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN (TABLE extended)
+  UNION ALL SELECT tableoid, oid, 'partitions become one table' FROM pg_trigger
+    WHERE NOT tgisinternal AND tgrelid IN (TABLE parts)
   UNION ALL SELECT tableoid, oid, 'not supported' FROM pg_policy WHERE polrelid IN (SELECT oid FROM tables)
   UNION ALL SELECT tableoid, oid, 'not supported' FROM pg_rewrite
     WHERE rulename <> '_RETURN' AND ev_class IN (SELECT oid FROM relations WHERE is_here)
@@ -157,4 +163,10 @@ def their_blueprint(run: Run) -> Blueprint:
         plan.add_materialized(name, f"AS {query.removesuffix(';')}", is_populated=is_populated)
     for name, query in run(_START + _VIEWS):
         plan.add_named("view", name, f"AS {query.removesuffix(';')}")
+    for name, text, schema, comment in run(_START + _FUNCTIONS):
+        plan.add_function(
+            name, "CREATE FUNCTION " + text.removeprefix(f"CREATE OR REPLACE FUNCTION {schema}."), comment
+        )
+    for row in run(_START + _TRIGGERS):
+        plan.add_trigger(*row)
     return plan

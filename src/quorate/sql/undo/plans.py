@@ -155,8 +155,10 @@ class TablePlan:
             yield "it lacks AUTOINCREMENT, so a row to change may be a later one that got the id of a deleted row"
         if others := [one.name for one in facts.columns if not (one.is_generated or folded(one.name) in self.columns)]:
             yield f"these columns stay as they are, and get their defaults in added rows: {', '.join(others)}"
-        if triggers := self.present.application_triggers():
-            yield f"these triggers do not run: {', '.join(one.name for one in triggers)}"
+        triggers = [one.name for one in self.present.application_triggers()]
+        triggers += [one.name for one in self.present.catalog.routines.on_table(self.present.name)]
+        if triggers:
+            yield f"these triggers do not run: {', '.join(triggers)}"
         children = sorted({key.child for key in self.past.facts.referrers}.difference(included))
         if children and self.counts[RowAction.ADD]:
             yield f"a delete may have cascaded; to undo that too, add --table {' --table '.join(children)}"

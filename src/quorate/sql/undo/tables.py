@@ -10,13 +10,16 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.typed import sequences
 from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.routines.fragments import expression
+from quorate.sql.typed.routines.model import FUNCTION_PREFIX
+from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.schema.columns import INTEGER_BITS, typed_column
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import owned_sequences, owner_view
 from quorate.sql.typed.schema.texts import INTERNAL
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import MARKED_FORMATS, Schema, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore import GUARD_PREFIX, MARKED_FORMATS, Schema, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import BOOL, DYNAMIC
 
 StoredRow: TypeAlias = tuple[Any, ...]
@@ -104,6 +107,7 @@ class TableVersion:
     def without_application_triggers(self) -> Iterator[None]:
         """Remove them for a part of a transaction. After an error, its rollback brings them back."""
         removed = self.application_triggers()
+        removed += [one for one in self.catalog.attached(self.name, "trigger") if one.name.startswith(GUARD_PREFIX)]
         for one in removed:
             self.engine.execute(f"DROP TRIGGER {quoted(one.name)}")
         yield
@@ -167,6 +171,9 @@ def create_again(past: TableVersion, engine: apsw.Connection) -> None:
     index_names = {one.name for one in indexes}
     shared = {f"{INTERNAL}type_{one.enum}" for one in past.definition.columns if one.enum}
     shared |= {f"{INTERNAL}extension_{one.type.element.name}" for one in past.definition.columns}
+    for trigger in catalog.routines.on_table(past.name):
+        calls = expression(f"{quoted(trigger.function)}({trigger.condition})")
+        shared.update(FUNCTION_PREFIX + name for name in reach_of(calls, catalog.routines).calls)
     owners = {owner_view(name) for name in owned_sequences(catalog, past.name)}
     for name in sorted(owners):  # a drop leaves a note without an owner
         engine.execute(f"DROP VIEW IF EXISTS {quoted(name)}")

@@ -5,7 +5,7 @@ from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
-from tests.contract.postgresql.generator import changes, definitions, effects, forms, queries, spelling
+from tests.contract.postgresql.generator import changes, definitions, effects, forms, queries, routines, spelling
 from tests.contract.postgresql.generator.fragments import ORDERED, listed, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Dice, Relation, Scope
 from tests.contract.postgresql.generator.vocabulary import EXTENSIONS, TYPES
@@ -201,6 +201,26 @@ def _analysis(scope):
     return [Transaction([step, *_contents(scope)], "ROLLBACK")]
 
 
+def _function(scope):
+    definition, query = routines.function_and_query(scope)
+    return [Transaction([Step(definition, Role.TEXT), Step(query)], "COMMIT")]
+
+
+def _block(scope):
+    return [Transaction([Step(routines.do_block(scope), Role.TEXT), *_contents(scope), _LOG], "ROLLBACK")]
+
+
+def _triggered(scope):
+    """Generate few subqueries, which are mostly refused in RETURNING and ON CONFLICT beside triggers."""
+    dice = scope.dice
+    steps = [Step(changes.change(replace(scope, query_depth=dice.choice([0, 0, 0, 1])))) for _ in dice.times(1, 2)]
+    steps = [*_with_savepoint(dice, steps), *_contents(scope), _LOG]
+    if dice.chance(0.2):
+        steps.insert(0, Step(definitions.copy_table(scope, scope.tables[0]), Role.TEXT))
+    ending = dice.choice(["COMMIT", "ROLLBACK"])
+    return [Transaction(steps, ending), Transaction([Step("DELETE FROM log RETURNING *", Role.CHECK)])]
+
+
 class Topic(NamedTuple):
     transactions: Callable
     query_depth: int = 1
@@ -209,6 +229,7 @@ class Topic(NamedTuple):
     orphan_share: float = 0
     has_composite_keys: bool = False
     index_count: int = 2
+    trigger_count: int = 0
     # A script has integers, booleans and two of these.
     types: tuple = tuple(name for name in TYPES if name not in ("int", "bool", *EXTENSIONS))
     # The first version of PostgreSQL that has its forms.
@@ -233,6 +254,10 @@ TOPICS = {
     "materialized": Topic(_materialized, index_count=0),
     "table-locks": Topic(_table_lock, query_depth=0, index_count=0),
     "analyses": Topic(_analysis, key_share=0.3, index_count=0),
+    "functions": Topic(_function, index_count=0),
+    "blocks": Topic(_block, index_count=0),
+    "triggers": Topic(_triggered, index_count=0, trigger_count=3),
+    "triggered-cascades": Topic(_triggered, key_share=1, index_count=0, trigger_count=2),
     "texts": Topic(_text, query_depth=0, index_count=0),
 }
 
@@ -256,6 +281,8 @@ def _schema(scope, topic):
     for _ in range(topic.index_count):
         table = dice.choice(scope.tables)
         steps.append(Step(definitions.create_index(dice, table), Role.INDEX))
+    for table in scope.tables * topic.trigger_count:
+        steps.append(Step(routines.trigger(scope, table, has_keys=topic.key_share > 0), Role.TEXT))
     return steps
 
 

@@ -16,6 +16,7 @@ class Reach:
     """It may say too much, because it looks at all branches and takes each name after FROM for a table."""
 
     tables: set[str] = field(default_factory=set)
+    calls: set[str] = field(default_factory=set)
     volatility: Role = Role.NONE
     # Whether it writes or locks, so that it cannot run inside a statement of SQLite.
     writes: bool = False
@@ -38,7 +39,7 @@ def reach_of(code: program.Block | Fragment, routines: StoredRoutines) -> Reach:
 
 def _find_reach(code: program.Block | Fragment, routines: StoredRoutines) -> Reach:
     reach = Reach()
-    calls: set[str] = set()
+    calls = reach.calls
     waiting = [code]
     while waiting:
         for part in parts_of(waiting.pop()):

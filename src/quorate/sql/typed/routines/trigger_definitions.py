@@ -2,13 +2,13 @@
 
 from hashlib import blake2b
 from itertools import count
-from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.sql.typed.routines.checks import check_trigger
 from quorate.sql.typed.routines.firing import condition_of, pending_events
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, ROW_EVENTS, TriggerDefinition
+from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.routines.state import GUARD
 from quorate.sql.typed.routines.triggered_writes import require_plain_rows
 from quorate.sql.typed.schema.editor import Editor
@@ -20,13 +20,6 @@ from quorate.sql.typed.schema.views import refuse_dependent
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import TYPED_SOURCE, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
-
-SWITCHES: Final = {
-    "enable trigger": "O",
-    "enable always trigger": "A",
-    "enable replica trigger": "R",
-    "disable trigger": "D",
-}
 
 
 def store_trigger(editor: Editor, trigger: TriggerDefinition) -> None:

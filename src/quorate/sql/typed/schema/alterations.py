@@ -5,6 +5,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.sql.typed.routines import trigger_definitions
+from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.conversions import change_type
@@ -53,7 +54,7 @@ class Alteration:
         """Read and run one action."""
         parser.constraints.clear()
         trigger_definitions.refuse_pending_events(self._editor, self._name)
-        if switch := parser.take(*trigger_definitions.SWITCHES):
+        if switch := parser.take(*SWITCHES):
             trigger_definitions.switch_triggers(self._editor, self._name, parser, switch)
         elif parser.take("add"):
             self._add(parser)

@@ -7,5 +7,5 @@ class Migration(migrations.Migration):
         operations.TrigramExtension(),
         operations.CreateExtension("postgis"),
         migrations.RunSQL("CREATE VIEW names AS SELECT name FROM shop_order"),
-        migrations.RunSQL("CREATE FUNCTION one() RETURNS int AS $$ BEGIN RETURN 1; END $$ LANGUAGE plpgsql"),
+        migrations.RunSQL("CREATE PROCEDURE one() AS $$ BEGIN END $$ LANGUAGE plpgsql"),
     )
