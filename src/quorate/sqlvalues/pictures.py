@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Callable
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from typing import Final
+from zoneinfo import ZoneInfo
 
 from quorate.sqlvalues.decimals import number, rounded
 from quorate.sqlvalues.forms import FORMS
@@ -14,6 +15,7 @@ from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.time_fields import DAY_FIELDS
 from quorate.sqlvalues.times import INFINITIES, MONTH_NUMBERS, MONTHS, STAMPS, read_moment, time_us
 from quorate.sqlvalues.types import sql_error
+from quorate.sqlvalues.zones import zone_named
 
 _DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 _KEYS: Final = (
@@ -102,6 +104,34 @@ def _timestamp_to_char(text: str, picture: str, zone: str) -> str | None:
     if not picture or text in INFINITIES:
         return None
     return _TIME_TOKEN.sub(partial(_show_token, read_moment(text), time_us(text[11:]), zone), picture)
+
+
+def shows_zone(picture: str) -> bool:
+    """Return whether a picture has the name or the offset of the time zone."""
+    return any((token["key"] or "").upper() in ("TZ", "TZH", "TZM", "OF") for token in _TIME_TOKEN.finditer(picture))
+
+
+@function()
+def _zone_picture(picture: str, instant: str, zone: str) -> str:
+    """Replace the fields of the zone with their texts in quotes."""
+    if instant in INFINITIES:
+        return picture
+    local = read_moment(instant).replace(tzinfo=UTC).astimezone(zone_named(zone))
+    offset = f"{local:%z}"
+    hours = offset[:3]
+    minutes = offset[3:5]
+    texts = {"TZH": hours, "TZM": minutes, "OF": f"{hours}:{minutes}".removesuffix(":00")}
+    if isinstance(local.tzinfo, ZoneInfo):
+        texts["TZ"] = f"{local:%Z}"
+
+    def replaced(token: re.Match[str]) -> str:
+        if not shows_zone(key := token[0]):
+            return key
+        if (text := texts.get(key.upper())) is None:
+            raise _unsupported(key)
+        return f'"{text.lower() if key.islower() else text}"'
+
+    return _TIME_TOKEN.sub(replaced, picture)
 
 
 @function("to_char(interval, text) -> text")

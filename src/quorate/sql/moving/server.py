@@ -45,7 +45,12 @@ class PostgresServer:
         try:
             with self.connection.transaction():
                 self.run(in_their_spelling(text))
-        except (psycopg.ProgrammingError, psycopg.DataError, psycopg.NotSupportedError) as error:
+        except (
+            psycopg.ProgrammingError,
+            psycopg.DataError,
+            psycopg.NotSupportedError,
+            psycopg.errors.ObjectNotInPrerequisiteState,
+        ) as error:
             return str(error.diag.message_primary)
         return ""
 

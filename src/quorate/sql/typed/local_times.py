@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from typing import Final
 
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlvalues import SIGNATURES, TEXT, Signature, SqlType, library
+from quorate.sqlvalues import SIGNATURES, TEXT, Signature, SqlType, library, pictures
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""
@@ -73,6 +73,8 @@ def local_call(name: str, form: Signature, texts: list[str]) -> str | None:
         ]
         if name in ("extract", "date_part"):
             local[1] = f"pg_zone_shift({instant}, iif(lower({texts[0]}) = 'epoch', 'UTC', {zone}), 1)"
+        if name == "to_char" and (not texts[1].startswith("'") or pictures.shows_zone(texts[1])):
+            local[1] = f"pg_zone_picture({texts[1]}, {instant}, {zone})"
         # The form without a zone refuses the fields that would show one.
         plain = _form(name, *(one.removesuffix("tz") for one in kinds))
         return plain.template.format(*local, all=", ".join(local), types=literal(",".join(plain.arguments)))
