@@ -86,7 +86,7 @@ def _lexeme_ranges(item: QueryItem, *operands: _Ranges) -> _Ranges:
     return max(known, key=lambda ranges: min(_rarity(low) for low, _ in ranges), default=None)
 
 
-def _trigram_ranges(operator: str, query: str) -> _Ranges:
+def _trigram_ranges(operator: str, query: str, threshold: float | None) -> _Ranges:
     if operator in ("~~", "~~*", "="):
         # With ILIKE, İ equals i with a combining dot, and Σ equals ς. Their trigrams differ.
         parts = re.split(r"[%_\\]", query)
@@ -95,8 +95,10 @@ def _trigram_ranges(operator: str, query: str) -> _Ranges:
     trigrams = sorted(set(trigrams_of(query)), key=_rarity)
     if name is None:
         return _any_of(trigrams) if operator in ("<%", "<<%") else None
+    if threshold == 0:
+        return None
     # A similar text shares at least this many, so it has one that is not among the most common ones.
-    shared_count = max(math.floor(len(trigrams) * THRESHOLDS[name]), 1)
+    shared_count = max(math.floor(len(trigrams) * (threshold or THRESHOLDS[name])), 1)
     return _any_of(trigrams[shared_count - 1 :])
 
 
@@ -104,12 +106,12 @@ def _is_stable(trigram: str, query: str) -> bool:
     return "σ" not in trigram and "ς" not in trigram and not ("i" in trigram and "İ" in query)
 
 
-def _ranges_of(kind: str, operator: str, query: str) -> _Ranges:
+def _ranges_of(kind: str, operator: str, query: str, threshold: float | None = None) -> _Ranges:
     match kind, operator:
         case "tsvector", "@@":
             return reduced(read_query(query), _lexeme_ranges) if query else []
         case "trigram", _:
-            return _trigram_ranges(operator, query)
+            return _trigram_ranges(operator, query, threshold)
         case "array", "@>" | "=":
             return _all_of(_elements(query))
         case "array", "&&" | "<@":
@@ -127,8 +129,8 @@ def _ranges_of(kind: str, operator: str, query: str) -> _Ranges:
 
 
 @function()
-def _term_ranges(kind: str, operator: str, query: str) -> str:
+def _term_ranges(kind: str, operator: str, query: str, threshold: float | None = None) -> str:
     """The indexed value is the left operand."""
-    if (ranges := _ranges_of(kind, operator, query)) is None:
+    if (ranges := _ranges_of(kind, operator, query, threshold)) is None:
         ranges = [("", _HIGHEST)]
     return dumped(sorted({(low[:_TERM_LENGTH_MAX], high[:_TERM_LENGTH_MAX]) for low, high in ranges}))

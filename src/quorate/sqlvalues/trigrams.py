@@ -75,3 +75,9 @@ for _name, _test, _distance, _suffix, _order in (
 ):
     declare(f"{_test} {_name}{_suffix or '_op'}(text, text) -> bool", f"(pg_{_name}({_order}) >= {THRESHOLDS[_name]})")
     declare(f"{_distance} {_name}_dist{_suffix}(text, text) -> float4", f"pg_trigram_distance(pg_{_name}({_order}))")
+_LIMIT: Final = "'pg_trgm.similarity_threshold'"
+declare("show_limit() -> float4", f"pg_cast(pg_setting({_LIMIT}), 'explicit text float4')")
+declare(
+    "set_limit(float4) -> float4",
+    f"pg_cast(pg_set_config({_LIMIT}, pg_cast({{0}}, 'explicit float4 text'), 0), 'explicit text float4')",
+)

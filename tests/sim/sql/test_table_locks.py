@@ -85,6 +85,7 @@ async def a_refresh_holds_up_only_other_refreshes(stage, one, other):
     await one(f"CREATE MATERIALIZED VIEW m AS SELECT n FROM t; {APPEND}")
     await one("BEGIN; REFRESH MATERIALIZED VIEW m")
     assert await other(f"{APPEND}; SELECT array_agg(n) FROM m") == [10]
+    await other("CREATE TABLE u (n int)")
     second = await waiting(other("REFRESH MATERIALIZED VIEW m"))
     await one("COMMIT")
     await second

@@ -457,6 +457,11 @@ class TypedDriver:
         """See `DefinitionSite`."""
         return self._connection._text_collation
 
+    @property
+    def time_zone(self) -> str:
+        """See `DefinitionSite`."""
+        return self._settings.time_zone
+
     def run(self, sql: str, parameters: Any = ()) -> list[Any]:
         """See `DefinitionSite`."""
         return list(self.driver.execute(self._connection, Statement(self._space.engine, sql), parameters).rows)
@@ -470,5 +475,5 @@ class TypedDriver:
             else:
                 run_definition(self, text)
         finally:
-            if words[0] != "set":
+            if words[0] not in ("set", "refresh"):
                 self._space.note_definition()

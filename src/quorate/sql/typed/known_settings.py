@@ -70,6 +70,12 @@ def _measured(name: str, default: str, unit: str) -> KnownSetting:
     return KnownSetting(name, default, lambda name, text: _with_unit(unit, amount_of(unit, name, text)), unit)
 
 
+def _share(name: str, text: str) -> str:
+    if not re.fullmatch(r"\d+\.?\d*|\.\d+", text, re.ASCII) or float(text) > 1:
+        raise _invalid(name, text)
+    return repr(float(text)).removesuffix(".0")
+
+
 def _one_of(choices: tuple[str, ...], name: str, text: str) -> str:
     if (value := _TRUTHS.get(text.lower(), text.lower())) not in choices:
         raise _invalid(name, text)
@@ -162,9 +168,9 @@ _ALL: Final = (
     _limited("session_replication_role", "origin"),
     _limited("standard_conforming_strings", "on"),
     _limited("transform_null_equals", "off"),
-    _limited("pg_trgm.similarity_threshold", "0.3"),
-    _limited("pg_trgm.word_similarity_threshold", "0.6"),
-    _limited("pg_trgm.strict_word_similarity_threshold", "0.5"),
+    KnownSetting("pg_trgm.similarity_threshold", "0.3", _share),
+    KnownSetting("pg_trgm.word_similarity_threshold", "0.6", _share),
+    KnownSetting("pg_trgm.strict_word_similarity_threshold", "0.5", _share),
     # No result depends on these. They tune or permit work that is not done here.
     KnownSetting("check_function_bodies", "on", _truth),
     KnownSetting("default_transaction_deferrable", "off", _truth),

@@ -10,6 +10,7 @@ from quorate.sqlvalues import SIGNATURES, TEXT, Signature, SqlType, library, pic
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""
+_ZONE_OF_LITERALS: Final = ContextVar[str]("zone of literals")
 _INSTANT: Final = "timestamptz"
 
 
@@ -23,9 +24,23 @@ def in_zone(name: str) -> Iterator[None]:
         ZONE.reset(token)
 
 
+@contextmanager
+def with_literals_in(zone: str) -> Iterator[None]:
+    """Read times in quotes in another zone, given as SQL. PostgreSQL reads those of a view when it is defined."""
+    token = _ZONE_OF_LITERALS.set(zone)
+    try:
+        yield
+    finally:
+        _ZONE_OF_LITERALS.reset(token)
+
+
 def local_cast(template: str, source: SqlType, target: SqlType) -> str:
     """Return the template of a cast, given that for UTC."""
     zone, before, after = ZONE.get(), source.element.name, target.element.name
+    if before == "unknown":
+        zone = _ZONE_OF_LITERALS.get(zone)
+    if not zone:
+        return template
     if before == _INSTANT and after in ("timestamp", "date", "time"):
         return template.format(f"pg_zone_shift({{0}}, {zone}, 1)")
     if after == _INSTANT and before in ("timestamp", "date"):

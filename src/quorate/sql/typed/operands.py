@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorate.sql.typed.declared_parameters import DeclaredType
-from quorate.sql.typed.local_times import ZONE, local_cast
+from quorate.sql.typed.local_times import local_cast
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
 from quorate.sql.typed.syntax import literal
@@ -141,7 +141,7 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
         if what:
             raise sql_error("42804", f"{what} must be of type {target}, but the expression is of type {source}")
         raise sql_error("42846", f"cannot cast type {source} to {target}")
-    template = local_cast(template, source, target) if ZONE.get() else template
+    template = local_cast(template, source, target)
     if value.sql == "NULL" or (template == "{0}" and _collation_of(source) == _collation_of(target)):
         return value._replace(type=target)
     stays_ascii = value.collation == ASCII and target.name in (TEXT.name, _BPCHAR.name)

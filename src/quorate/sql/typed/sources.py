@@ -6,12 +6,14 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.late_terms import may_have_late_terms
+from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
 from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_names
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
+from quorate.sql.typed.stored_views import depends_on_session, is_as_stored, zone_of_literals
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter
 from quorate.sql.typed.tree_search import walk
@@ -179,36 +181,30 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     if unit.is_stored:  # a definition has to follow later changes of the view
         return None
     names = [one.name for one in view.columns.values()]
-    if any(is_misread(one.query, one.definition) for one in relations_below(view, unit.relations)):
+    below = relations_below(view, unit.relations)
+    if any(is_misread(one.query, one.definition) for one in below):
         try:
-            rows = _subquery(item, Parser(view.query).query(), scope, None)
+            rows = _view_rows(item, view, scope)
         except sqlite3.ProgrammingError as cause:
             raise outdated_view(view.name) from cause
         if len(rows.columns) != len(names):  # `push_conditions` finds columns by their places
             del unit.subqueries[id(item)]
         return with_stored_names(rows, view.name, names)
     all_nodes = list(nodes_of_view(view, unit.relations))
-    needs_source = Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
-    if not needs_source and not (may_have_late_terms(all_nodes) and _is_as_stored(view, unit)):
+    follows_session = any(depends_on_session(one, unit) for one in below)
+    needs_source = follows_session or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
+    if not needs_source and not (may_have_late_terms(all_nodes) and is_as_stored(view, unit)):
         return None
-    rows = _subquery(item, Parser(view.query).query(), scope, None)
+    rows = _view_rows(item, view, scope)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]
-        return None
+        return with_stored_names(rows, view.name, names) if follows_session else None
     return rows._replace(columns=with_names(rows.columns, names))
 
 
-def _is_as_stored(view: Relation, outer: Unit) -> bool:
-    """Return whether the source of a view still compiles to its text. A new column can change what a name means."""
-    try:
-        query = Parser(view.query).query()
-        unit = Unit(outer.relations, outer.compile_term, outer.compile_query, tree=query, is_stored=True)
-        rows = Scope(unit).rows(query)
-    except (sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError):
-        return False
-    if any(one.hides_another for one in unit.tables):
-        return False
-    return view.definition.endswith(rows.subquery([one.name for one in rows.columns]))
+def _view_rows(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows:
+    with with_literals_in(zone_of_literals(view)):
+        return _subquery(item, Parser(view.query).query(), scope, None)
 
 
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:

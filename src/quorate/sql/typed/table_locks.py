@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Reader
@@ -52,9 +52,13 @@ def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) 
     tx.has_snapshot = had_snapshot
     tables = [table for name in names for table in _tables_of(name, catalog)]
     keys = {table + ending: strength for table in tables for ending, strength in _MODES[mode].items()}
-    if not tx.has_turn:
-        driver.clock.start(is_schema_change=False)
-        driver.guarded(text, lambda: _take(tx, messages.LockRequest(keys=keys, patience=patience)))
+    driver.clock.start(is_schema_change=False)
+    driver.guarded(text, lambda: _take(tx, messages.LockRequest(keys=keys, patience=patience)))
+
+
+def lock_out_writers(tx: RowTransaction, table: str) -> None:
+    """Lock a table in the mode SHARE ROW EXCLUSIVE."""
+    _take(tx, messages.LockRequest(keys={table: messages.LOCK}))
 
 
 def _table_name(reader: Reader) -> str:
@@ -75,7 +79,10 @@ def _tables_of(name: str, catalog: Catalog) -> list[str]:
 
 
 def _take(tx: RowTransaction, request: messages.LockRequest) -> None:
+    if tx.has_turn:  # it has the whole database
+        return
     locks = tx.locks
+    keys = dict(request.keys)
     trail_count = len(locks.trail)
     try:
         answer = locks.ask(request)
@@ -85,3 +92,5 @@ def _take(tx: RowTransaction, request: messages.LockRequest) -> None:
     if answer.busy:
         raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
     locks.has_guards = True
+    # The commit reports these keys, so that a write which has waited for them runs again on the new version.
+    tx.uses.append(KeyUse(keys, {}))

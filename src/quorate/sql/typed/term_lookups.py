@@ -8,6 +8,7 @@ from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import TermIndex
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal
+from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS, threshold_of
 from quorate.sqlcore import Tokens, quoted
 from quorate.sqlvalues import SIGNATURES, statements
 
@@ -74,7 +75,10 @@ def _lookup(condition: Value, index: TermIndex, source: Source, scope: Scope) ->
         for name, (indexed, query) in ((operator, operands), (swapped, operands[::-1])):
             is_usable = form in SIGNATURES.get(name, ()) and prefix in indexed.sql and prefix not in query.sql
             if is_usable and scope.unit.inlined(indexed.sql) == index.expression_for(source.qualifier):
-                ranges = f"json_each(pg_term_ranges({literal(index.kind)}, {literal(operator)}, {query.sql}))"
+                arguments = [literal(index.kind), literal(operator), query.sql]
+                if operator in TRIGRAM_TESTS and not scope.unit.is_stored:
+                    arguments.append(threshold_of(operator))
+                ranges = f"json_each(pg_term_ranges({', '.join(arguments)}))"
                 within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
                 rows = f'SELECT "row" FROM {ranges} AS quorate_range CROSS JOIN {quoted(index.table)} ON {within}'
                 if source.is_optional and not indexed.stored:

@@ -18,6 +18,7 @@ from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.term_lookups import with_term_index
+from quorate.sql.typed.trigram_thresholds import with_threshold
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
 from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
 from quorate.sqlcore import folded
@@ -327,14 +328,15 @@ def _row(texts: Sequence[str]) -> str:
     return texts[0] if len(texts) == 1 else f"({', '.join(texts)})"
 
 
-def _binary(name: str, values: list[Value]) -> Value:
+def _binary(name: str, values: list[Value], scope: Scope) -> Value:
     if name in _COMPARISONS:
         return Value(f"({f' {name.upper()} '.join(comparable(values, name))})", BOOL)
     if name.startswith("!") and len(values) > 1:
-        return Value(f"(NOT {_binary(name[1:], values).sql})", BOOL)
+        return Value(f"(NOT {_binary(name[1:], values, scope).sql})", BOOL)
     if name in ("glob", "match"):
         return Value(f"({values[0].sql} {name.upper()} {values[1].sql})", BOOL)
-    return applied("~" if name == "regexp" else name, values)
+    value = applied("~" if name == "regexp" else name, values)
+    return value if scope.unit.is_stored else with_threshold(name, value)
 
 
 def _comparison(term: Operation, scope: Scope) -> Value:
@@ -431,7 +433,7 @@ def _test_of_each(operator: str, left: list[Value], right: list[Value], scope: S
         first, second = _compared([left, right], operator, scope)
         return f"({_row(first)} {operator.upper()} {_row(second)})"
     _check_width([*left, *right], 2)
-    test = _binary(operator, [*left, *right])
+    test = _binary(operator, [*left, *right], scope)
     if test.type not in (BOOL, DYNAMIC):
         raise sql_error(
             "42809", f"ANY and ALL need an operator that returns boolean, but {operator} returns {test.type}"
@@ -479,7 +481,7 @@ def _operation(term: Operation, scope: Scope) -> Value:
     shown = values[0].name * (name in ("subscript", "array_slice"))
     while name == "subscript" and len(values) > 2 and not values[0].type.is_array:
         values[:2] = [applied(name, values[:2])]
-    return _binary(name, values)._replace(name=shown)
+    return _binary(name, values, scope)._replace(name=shown)
 
 
 _COMPILERS: Final[dict[type, Callable[[Any, Scope], Value]]] = {

@@ -3,3 +3,13 @@ SELECT to_char(at, 'HH24:MI TZ tz OF TZH:TZM "TZ"'), to_char(at, upper('of')) FR
 SET TIME ZONE 3
 SELECT to_char(timestamptz '2024-01-01 00:00+00', 'HH24OF')
 RESET TIME ZONE
+CREATE TABLE visit AS SELECT timestamptz '2024-01-01 23:00+00' AS at
+CREATE VIEW shown (day) AS SELECT at::date, at > '2024-01-02' AS late FROM visit
+CREATE MATERIALIZED VIEW days AS SELECT at::date FROM visit
+SET TIME ZONE 'Asia/Tokyo'
+CREATE TABLE copied AS SELECT at::date FROM visit
+REFRESH MATERIALIZED VIEW days
+SELECT * FROM shown, days, copied
+CREATE VIEW eastern AS SELECT at::date, at > '2024-01-02' AS late FROM visit
+RESET TIME ZONE
+SELECT * FROM eastern

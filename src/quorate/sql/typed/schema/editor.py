@@ -49,6 +49,11 @@ class DefinitionSite(Protocol):
         """That of new text columns which name none."""
         ...
 
+    @property
+    def time_zone(self) -> str:
+        """That of the session; empty for UTC."""
+        ...
+
     def define(self, text: str) -> None:
         """Run a definition of a sequence."""
         ...

@@ -4,14 +4,18 @@ That view makes it depend on its sources, and follow their renames, like any oth
 its transaction. Readers see the earlier rows until that commits, so CONCURRENTLY needs no other method.
 """
 
+from functools import partial
+
 from msgspec.structs import replace
 
+from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.schema import tables, views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
+from quorate.sql.typed.table_locks import lock_out_writers
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
@@ -59,16 +63,23 @@ def refresh(editor: Editor, parser: DefinitionParser) -> None:
     is_concurrent = parser.take("concurrently")
     name = parser.table_name()
     wants_data = _wants_data(parser)
-    editor.lock(name)
+    table = editor.find(name, "table", "view", "virtual")
+    # An ordinary write holds up no other table. But with a fixed snapshot, it could miss the rows of another refresh.
+    if wants_data and table.is_populated and editor.tx.level == READ_COMMITTED:
+        editor.guarded(partial(lock_out_writers, editor.tx, table.name))
+        editor = Editor(editor.site, parser.text)  # the schema may have changed during the wait
+    else:
+        editor.lock(name)
     table = editor.find(name, "table", "view", "virtual")
     if not table.materialized_query:
         raise sql_error("0A000", f'"{name}" is not a materialized view')
     if is_concurrent:
         _check_concurrent(table, wants_data=wants_data)
-    tables.delete_rows(editor, [table])
+    editor.site.run(f"DELETE FROM {quoted(name)}")
     if wants_data:
         _fill(editor, name)
     if wants_data != table.is_populated:
+        editor.lock(name)
         view = replace(editor.find(QUERY_PREFIX + name, "view"), is_populated=wants_data)
         editor.rewrite(view.name, with_note(editor.catalog.by_name[folded(view.name)].sql, view.name, view))
 

@@ -1,6 +1,6 @@
 """Creates, copies, empties and drops tables."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 import apsw
@@ -103,12 +103,6 @@ def insert_rows(editor: Editor, table: TableDefinition, query: str) -> None:
     values = ", ".join((one.form.write if one.form else "{0}").format(quoted(one.name)) for one in forms)
     rows = f"WITH quorate_rows {listed(one.name for one in table.columns)} AS ({running_text(editor, query)})"
     editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
-
-
-def delete_rows(editor: Editor, tables: Iterable[TableDefinition]) -> None:
-    """Empty locked tables, without their triggers."""
-    emptied = [name for table in tables for name in (table.name, *_term_tables(editor, table))]
-    editor.run("; ".join(f"DELETE FROM {quoted(name)}" for name in emptied))
 
 
 def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | None = None) -> None:
@@ -220,7 +214,8 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
     for name in triggered:
         refuse_pending_events(editor, name)
         editor.site.routines().fire_for_truncate(name, "before")
-    delete_rows(editor, tables.values())
+    emptied = [name for table in tables.values() for name in (table.name, *_term_tables(editor, table))]
+    editor.run("; ".join(f"DELETE FROM {quoted(name)}" for name in emptied))
     for table in tables.values() if restarts else ():
         for column in (one for one in table.columns if one.identity):
             identities.restart(editor, table, column)

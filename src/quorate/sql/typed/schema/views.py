@@ -10,6 +10,7 @@ import apsw
 from msgspec.structs import replace
 
 from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
+from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
 from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.parser import Parser
@@ -23,7 +24,7 @@ from quorate.sql.typed.schema.indexes import drop_index
 from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
-from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
@@ -44,7 +45,8 @@ def compiled_for(
 def running_text(editor: Editor, query: str) -> str:
     """Compile a query that a definition runs at once, and does not store."""
     schema = TypedSchema(b"", 0, editor.catalog)
-    return _learning(schema, editor, lambda: compile_tree(Parser(query).statement(), schema, (), ())).text
+    with in_zone(editor.site.time_zone):
+        return _learning(schema, editor, lambda: compile_tree(Parser(query).statement(), schema, (), ())).text
 
 
 def _learning(schema: TypedSchema, editor: Editor, compile_once: Callable[[], Compiled]) -> Compiled:
@@ -87,9 +89,15 @@ def _view_text(editor: Editor, view: TableDefinition) -> str:
     return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
 
 
+def _new_view_text(editor: Editor, view: TableDefinition) -> str:
+    zone = editor.site.time_zone
+    with with_literals_in(zone and literal(zone)):
+        return editor.storable(_view_text(editor, view))
+
+
 def add_view(editor: Editor, view: TableDefinition) -> None:
     """Create a permanent view."""
-    editor.run(f"CREATE VIEW {editor.storable(_view_text(editor, view))}")
+    editor.run(f"CREATE VIEW {_new_view_text(editor, view)}")
     editor.query(f"SELECT * FROM {quoted(view.name)} LIMIT 0")
 
 
@@ -101,7 +109,7 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
     editor.lock()
     if may_exist and folded(name) in editor.catalog.by_name:
         return
-    text = editor.storable(_view_text(editor, TableDefinition(name, "view", columns, query=parser.source(start))))
+    text = _new_view_text(editor, TableDefinition(name, "view", columns, query=parser.source(start)))
     if replaces and folded(name) in editor.catalog.by_name:
         old = editor.find(name, "view")
         before, after = (
