@@ -25,7 +25,7 @@ METHODS = {"match", "fullmatch", "search", "findall", "finditer", "split", "sub"
 BUILT = {
     "quorate.lab.prove.templates": "anchored literals around gaps of one word each, or around a single wider gap",
     "quorate.store.glob": "tested below",
-    "quorate.sql.typed.copy_formats": "possessive classes of escaped bytes, applied only where they match; fuzzed",
+    "quorate.sql.typed.wire.copy_formats": "possessive classes of escaped bytes, applied only where they match; fuzzed",
     "quorate.doors.resp.parser": "one byte and four digits",
     "quorate.replication.traced_group": "a literal and eight more bytes",
 }

@@ -18,3 +18,6 @@ class PortSettings(msgspec.Struct, frozen=True):
     # What the Redis port demands. This port leads there, so it must not demand less.
     needs_tls: bool
     needs_certificate: bool
+    memory_bytes_max: int
+    # Temporary files leave this much of their disk.
+    free_bytes_min: int

@@ -79,6 +79,8 @@ def _settings_of(server: Server) -> PortSettings:
         tls_files=config.tls.files,
         needs_tls=config.tls.redis,
         needs_certificate=config.tls.redis and "redis" not in config.tls.optional_on,
+        memory_bytes_max=config.limits.postgresql_memory_bytes_max,
+        free_bytes_min=config.storage.free_bytes_min,
     )
 
 
@@ -158,7 +160,9 @@ class PostgresqlPort:
                 *(sys.executable, "-P", "-m", "quorate.sql.port", str(their_handover.fileno())),
                 stdin=their_messages.fileno(),
                 pass_fds=[their_handover.fileno()],
-                env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                # By default SQLite takes another directory than Python, and the child watches only one.
+                env=os.environ
+                | {"SQLITE_TMPDIR": os.environ.get("TMPDIR", "/tmp"), "PYTHONPATH": os.pathsep.join(sys.path)},
                 start_new_session=True,
             )
         reader, writer = await asyncio.open_connection(sock=messages)

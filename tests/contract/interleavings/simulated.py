@@ -38,6 +38,8 @@ def outcome_of(sql, text):
 
 
 class Quorate:
+    outcome_of = staticmethod(outcome_of)
+
     def __init__(self, bed, connections, threads):
         self.bed, self.connections, self.threads, self.running = bed, connections, threads, {}
         self.used_tables = []
@@ -51,7 +53,7 @@ class Quorate:
 
     def run(self, session, text):
         """Start a statement, and return the outcomes of those that end before all others are in the lock table."""
-        self.running[session] = self.threads.submit(outcome_of, self.connections[session], text)
+        self.running[session] = self.threads.submit(self.outcome_of, self.connections[session], text)
         while len(futures.wait(self.running.values(), timeout=0.02).not_done) != self.bed.waiter_count():
             pass
         self.bed.check_invariants()

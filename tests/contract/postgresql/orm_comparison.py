@@ -21,12 +21,15 @@ from tests.contract.postgresql.orm_programs import FIELDS, VALUES, expand
 MAY_SKIP = re.compile(r"filter|exclude|Q\(|Coalesce|bulk_update").search
 
 
+def database_at(url):
+    if not url.startswith("postgresql:"):
+        return {"ENGINE": "quorate.django", "NAME": url}
+    options = {key.upper().removeprefix("DB"): value for key, value in conninfo_to_dict(url).items()}
+    return {"ENGINE": "django.db.backends.postgresql", **options}
+
+
 def set_up(url, peer_url):
-    peer = {key.upper().removeprefix("DB"): value for key, value in conninfo_to_dict(peer_url).items()}
-    databases = {
-        "default": {"ENGINE": "quorate.django", "NAME": url},
-        "peer": {"ENGINE": "django.db.backends.postgresql", **peer},
-    }
+    databases = {"default": database_at(url), "peer": database_at(peer_url)}
     settings.configure(DATABASES=databases, INSTALLED_APPS=["django.contrib.postgres"], TIME_ZONE="Europe/Berlin")
     django.setup()
     models.Field.register_lookup(functions.Lower)

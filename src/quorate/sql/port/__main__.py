@@ -16,12 +16,12 @@ from quorate.common.port_channel import NUMBER_BYTES, PortSettings
 from quorate.kernel.errors import ConfigError
 from quorate.runtime import Certificates
 from quorate.sql.port.node_link import LoginClients, NodeLink
+from quorate.sql.port.resources import adjust_limits, prepare_process
 from quorate.sql.port.sessions import PortSession, PortShared
 
 _STRANGER_COUNT_MAX: Final = 256
 _LOOK_INTERVAL_S: Final = 0.5
 _CERTIFICATES_LOOK_COUNT: Final = 10
-_STACK_BYTES: Final = 16 << 20
 
 
 class _PortProcess:
@@ -49,6 +49,7 @@ class _PortProcess:
             strangers = [one for one in self._sessions.copy().values() if one.is_stranger]
             if len(strangers) >= _STRANGER_COUNT_MAX:
                 strangers[0].end("53300", "too many connections have not logged in")
+            adjust_limits(self._shared.settings)
             self._sessions[number] = PortSession(self._shared, number, socket.socket(fileno=descriptors[0]))
             threading.Thread(target=self._serve, args=(number,), daemon=True).start()
 
@@ -60,6 +61,7 @@ class _PortProcess:
         while True:
             for _ in range(_CERTIFICATES_LOOK_COUNT):
                 time.sleep(_LOOK_INTERVAL_S)
+                adjust_limits(self._shared.settings)
                 for session in self._sessions.copy().values():
                     session.look()
             self._load_certificates()
@@ -94,8 +96,9 @@ def _on_thread_error(failure: threading.ExceptHookArgs) -> None:
 
 
 def _main() -> None:
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    threading.stack_size(_STACK_BYTES)
+    # Not warnings, with which RAISE could fill the log of the node.
+    logging.basicConfig(level=logging.ERROR, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    prepare_process()
     threading.excepthook = _on_thread_error
     link = NodeLink(socket.socket(fileno=0))
     orders = link.orders()

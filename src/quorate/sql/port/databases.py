@@ -11,6 +11,7 @@ from quorate.sql.databases.keys import Write
 from quorate.sql.databases.opening import Source, drop, open_
 from quorate.sql.files import copy_database
 from quorate.sql.port.confinement import confine
+from quorate.sql.port.messages import SessionEnd
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import TYPED_MARK
 from quorate.sqlvalues import sql_error
@@ -58,13 +59,20 @@ def _missing(name: str) -> Exception:
     return sql_error("3D000", f'database "{name}" does not exist')
 
 
+def require_database(login: SessionLogin, connection: Database) -> None:
+    """End a session whose database does not exist, because its first write would create it."""
+    if not size_of(connection) and login.database not in _ALWAYS_THERE:
+        raise SessionEnd("3D000", str(_missing(login.database)))
+
+
 def open_session(login: SessionLogin) -> Database:
     """Return the connection for the statements of a session."""
     with ExitStack() as undo:
-        connection = open_(*login.place_of(login.database), dialect="postgresql", isolation_level=None)
+        connection = open_(
+            *login.place_of(login.database), dialect="postgresql", isolation_level=None, check_same_thread=False
+        )
         undo.callback(connection.close)
-        if not size_of(connection) and login.database not in _ALWAYS_THERE:
-            raise _missing(login.database)
+        require_database(login, connection)
         connection._become_strict()
         confine(connection.engine)
         functions = connection._typed.driver.companion

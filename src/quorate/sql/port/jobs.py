@@ -2,6 +2,8 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
+from decimal import Decimal
 from typing import Any, Final
 
 from quorate.api import SyncDatabase
@@ -40,6 +42,23 @@ def query_of_arguments(reader: Reader) -> str:
     return "SELECT " + ", ".join(sql.format(f"({given.get(name, 'NULL')})") for name, sql in _ARGUMENTS.items())
 
 
+def _inexact(text: str) -> Exception:
+    return sql_error("22003", f"a payload cannot hold the number {text:.60} exactly; round it, or pass it as a string")
+
+
+def _exact_float(text: str) -> float:
+    with suppress(ArithmeticError):
+        if Decimal(repr(float(text))) == Decimal(text):
+            return float(text)
+    raise _inexact(text)
+
+
+def _exact_integer(text: str) -> int:
+    if not -(2**63) <= Decimal(text) < 2**64:
+        raise _inexact(text)
+    return int(text)
+
+
 def put_job(client: SyncDatabase, connection: Database, row: Sequence[Any]) -> None:
     """Add a job to the open transaction, or commit it."""
     connection._typed._settings.require_writable("quorate.put")
@@ -47,5 +66,5 @@ def put_job(client: SyncDatabase, connection: Database, row: Sequence[Any]) -> N
     if "queue" not in options or "payload" not in options:
         raise sql_error("22004", "the queue and the payload of quorate.put must not be NULL")
     queue = client.queue(options.pop("queue"))
-    payload = json.loads(options.pop("payload"))
+    payload = json.loads(options.pop("payload"), parse_float=_exact_float, parse_int=_exact_integer)
     queue.put_in(connection, payload, **options)

@@ -1,5 +1,6 @@
 """Reads and writes the messages of PostgreSQL's protocol, version 3.0 (section 55.7 of its manual)."""
 
+import errno
 import logging
 import socket
 import sqlite3
@@ -11,7 +12,8 @@ import apsw
 
 from quorate.kernel.errors import QuorateError
 from quorate.sql.databases.errors import to_sqlite
-from quorate.sql.typed.wire_bytes import WireReader
+from quorate.sql.typed.wire.fields import WireReader
+from quorate.sqlvalues import sql_error
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -112,6 +114,8 @@ class MessageSocket:
 
     def send_error(self, error: BaseException, severity: str = "ERROR") -> None:
         """Add the message for an exception."""
+        if isinstance(error, OSError) and error.errno in (errno.EFBIG, errno.ENOSPC):
+            error = sql_error("53100", "the node has too little space for temporary files; see its TMPDIR")
         if isinstance(error, QuorateError | OSError):
             error = to_sqlite(error)
         names = {"t": "table_name", "c": "column_name", "n": "constraint_name"}
@@ -129,7 +133,7 @@ def _code_and_text(error: BaseException) -> tuple[str, str]:
     if isinstance(error, RecursionError):
         return "54001", "the statement is nested too deeply"
     if isinstance(error, MemoryError):
-        return "53200", "out of memory"
+        return "53200", "out of memory; see limits.postgresql_memory_bytes_max"
     if isinstance(error, sqlite3.NotSupportedError):
         return "0A000", str(error)
     if isinstance(error, sqlite3.Error):

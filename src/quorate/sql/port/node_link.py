@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -51,7 +51,9 @@ class NodeLink:
 
 @dataclass
 class _LentClient:
-    client: SyncDatabase
+    # The first session connects, and only those with its login wait for that.
+    connecting: threading.Lock = field(default_factory=threading.Lock)
+    client: SyncDatabase | None = None
     session_count: int = 0
     returned_at_s: float = 0
 
@@ -68,11 +70,12 @@ class LoginClients:
         """Lend the client of a login that the node has just accepted."""
         login = (settings, user, password)
         with self._lock:
-            if login not in self._clients:
-                self._clients[login] = _LentClient(_connect(*login))
-            lent = self._clients[login]
+            lent = self._clients.setdefault(login, _LentClient())
             lent.session_count += 1
         try:
+            with lent.connecting:
+                if lent.client is None:
+                    lent.client = _connect(*login)
             yield lent.client
         finally:
             with self._lock:
@@ -87,7 +90,8 @@ class LoginClients:
                 logins = [one for one in logins if time.monotonic() - self._clients[one].returned_at_s >= idle_s]
             clients = [self._clients.pop(login).client for login in logins]
         for client in clients:
-            client.close()
+            if client is not None:
+                client.close()
 
 
 def _connect(settings: PortSettings, user: str, password: str) -> SyncDatabase:

@@ -6,10 +6,10 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from quorate.sql.port.statements import PortStatement
-from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.syntax import Reader
-from quorate.sql.typed.wire_statements import NO_PARAMETERS, StatementShape
-from quorate.sql.typed.wire_values import WireColumn
+from quorate.sql.typed.wire.declared_parameters import StoredParameters
+from quorate.sql.typed.wire.statements import NO_PARAMETERS, StatementShape
+from quorate.sql.typed.wire.values import WireColumn
 from quorate.sqlvalues import sql_error
 
 T = TypeVar("T")
@@ -38,6 +38,7 @@ class Portal:
     tag: str = ""
     # The number of rows that it has given.
     position: int = 0
+    has_failed: bool = False
     # Whether it outlives a commit, and the savepoints that were open at its start; None after that commit.
     is_held: bool = False
     savepoints: Sequence[object] | None = ()
@@ -50,11 +51,17 @@ class Portal:
     def take(self, count: int | None, skipped_count: int = 0) -> Iterator[Any]:
         """Yield some rows, or all that are left."""
         assert self.rows is not None, "it has run"
-        for _ in islice(self.rows, skipped_count):
-            self.position += 1
-        for row in islice(self.rows, count):
-            self.position += 1
-            yield row
+        if self.has_failed:
+            raise sql_error("55000", "the portal cannot be run after its error")
+        try:
+            for _ in islice(self.rows, skipped_count):
+                self.position += 1
+            for row in islice(self.rows, count):
+                self.position += 1
+                yield row
+        except Exception:
+            self.has_failed = True
+            raise
 
 
 class NameRules(NamedTuple):

@@ -3,6 +3,7 @@
 import struct
 import traceback
 from collections.abc import Sequence
+from itertools import islice
 from typing import Final
 
 from quorate.common.sql_errors import CommitUnknown
@@ -12,12 +13,13 @@ from quorate.sql.port.portals import Portal
 from quorate.sql.port.runner import StatementRunner
 from quorate.sql.port.signals import SessionSignals
 from quorate.sql.port.statements import EMPTY, PortStatement, classified
-from quorate.sql.typed.copying import CopyIn, start_copy
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.transaction_commands import refuse_if_aborted
-from quorate.sql.typed.wire_bytes import WireReader, packed_row
-from quorate.sql.typed.wire_values import row_reader, row_writer
+from quorate.sql.typed.wire.copying import CopyIn, start_copy
+from quorate.sql.typed.wire.fields import WireReader, packed_row
+from quorate.sql.typed.wire.values import row_reader, row_writer
+from quorate.sqlcore import POSTGRESQL, lex
 from quorate.sqlvalues import sql_error
 
 _CHANGING_SETTINGS: Final = ("application_name", "client_encoding", "default_transaction_read_only", "TimeZone")
@@ -26,6 +28,8 @@ _FIXED_SETTINGS: Final = (
     *("server_version", "session_authorization", "standard_conforming_strings"),
 )
 _SEVERITIES: Final = ("debug", "log", "notice", "warning", "error", "info")
+_TOKEN_COUNT_MAX: Final = 1_000_000
+"""The compiler needs some hundred bytes of memory for each."""
 _OF_COPY: Final = "dcf"
 # The messages whose answer ends with ReadyForQuery.
 _LAST_OF_REQUEST: Final = "QSF"
@@ -192,7 +196,8 @@ class Conversation:
         body.expect_end()
         if portal.rows is not None and not portal.columns and portal.statement is not EMPTY:
             raise sql_error("55000", "the portal cannot be run again")
-        self._runner.begin_implicitly(portal.statement)
+        if portal.statement.plain.verb not in ("declare", "lock"):  # without BEGIN, they would end unnoticed at Sync
+            self._runner.begin_implicitly(portal.statement)
         self._send_end(self._run(portal, count_max if count_max > 0 else None, describes=False))
 
     def _run(self, portal: Portal, count_max: int | None, *, describes: bool) -> str | None:
@@ -265,6 +270,8 @@ class Conversation:
 
 
 def _statements_in(text: str) -> list[PortStatement]:
+    if len(text) > _TOKEN_COUNT_MAX and any(islice(lex(text, POSTGRESQL), _TOKEN_COUNT_MAX, None)):
+        raise sql_error("54000", f"a query can have at most {_TOKEN_COUNT_MAX} tokens; use COPY, or smaller batches")
     return list(map(classified, plain_statements(text))) or [EMPTY]
 
 

@@ -2,11 +2,13 @@
 
 import sys
 from collections.abc import Callable, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.dbapi.rows import Spool
 from quorate.sql.port.confinement import allowing_vacuum
-from quorate.sql.port.databases import SessionLogin, create_database, drop_database, open_session
+from quorate.sql.port.databases import SessionLogin, create_database, drop_database, open_session, require_database
 from quorate.sql.port.jobs import put_job
 from quorate.sql.port.portals import PORTALS, STATEMENTS, CursorMove, DescribedStatement, NamedItems, Portal
 from quorate.sql.port.statements import PortStatement, classified, cursor_head, rest_of
@@ -15,10 +17,11 @@ from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.transaction_commands import command_of, refuse_if_aborted
-from quorate.sql.typed.wire_statements import NO_PARAMETERS, StatementShape, describe, run_stored
-from quorate.sql.typed.wire_values import WireColumn
+from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
+from quorate.sql.typed.wire.statements import NO_PARAMETERS, StatementShape, describe, run_stored
+from quorate.sql.typed.wire.values import WireColumn
 from quorate.sqlcore import quoted
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import TEXT, sql_error
 
 
 class StatementRunner:
@@ -37,6 +40,11 @@ class StatementRunner:
         self.connection = open_session(self._login)
         self.driver: Driver = self.connection._typed.driver
         self.settings: SessionSettings = self.connection._typed.driver.companion.settings
+        self.connection._typed.driver.companion.routines.notice_handlers.append(self._on_raise)
+
+    def _on_raise(self, notice: SimpleNamespace) -> None:
+        text = f"{notice.message_primary}\nDETAIL:  {notice.message_detail or ''}\nHINT:  {notice.message_hint or ''}"
+        self._notify(notice.severity, notice.sqlstate, text)
 
     # -- transactions --------
 
@@ -147,12 +155,16 @@ class StatementRunner:
         refuse_if_aborted(self.connection, portal.statement.plain)
         if portal.rows is None:
             portal.rows = iter(())
+            portal.has_failed = True
             portal.tag = self._run(portal)
+            portal.has_failed = False
 
     def _run(self, portal: Portal) -> str:
         statement = portal.statement
         if statement.query is not None and len(statement.query.keys) != len(portal.parameters.values):
             raise sql_error("42P02", "the statement has a parameter, for which a simple query has no value")
+        if statement.kind == "other" and statement.plain.verb not in ("set", "reset", "show"):
+            require_database(self._login, self.connection)  # a client of another node may have dropped it
         match statement.kind:
             case "empty":
                 return ""
@@ -227,7 +239,9 @@ class StatementRunner:
             return f"MOVE {sum(1 for _ in move.rows_of(cursor, is_fetch=False))}"
         _keep_promise(portal, cursor.columns or ())
         portal.binary = portal.binary or cursor.binary
-        portal.rows = move.rows_of(cursor, is_fetch=True)
+        fetched = Spool()  # the cursor moves, whether or not the client takes all rows
+        fetched.fill(move.rows_of(cursor, is_fetch=True))
+        portal.rows = fetched
         return "FETCH {}"
 
     def _prepare_by_sql(self, reader: Reader) -> None:
@@ -253,7 +267,8 @@ class StatementRunner:
             raise unsupported("EXECUTE of a statement other than a query or a change")
         if len(arguments) != len(shape.parameters):
             raise sql_error("42601", f'wrong number of parameters for prepared statement "{name}"')
-        casts = [f"CAST(({text}) AS {one.type})" for text, one in zip(arguments, shape.parameters, strict=True)]
+        types = [TEXT if one.type.element.name in OBJECT_TYPES else one.type for one in shape.parameters]
+        casts = [f"CAST(({text}) AS {kind})" for text, kind in zip(arguments, types, strict=True)]
         values = next(run_stored(self.connection, f"SELECT {', '.join(casts)}", NO_PARAMETERS).rows) if casts else ()
         self.begin_implicitly(statement)
         _keep_promise(portal, shape.columns)

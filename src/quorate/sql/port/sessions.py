@@ -19,7 +19,7 @@ from quorate.sql.port.messages import LOGIN_BYTES_MAX, MessageSocket, SessionEnd
 from quorate.sql.port.node_link import LoginClients, NodeLink
 from quorate.sql.port.protocol import Conversation
 from quorate.sql.port.signals import SessionSignals
-from quorate.sql.typed.wire_bytes import WireReader
+from quorate.sql.typed.wire.fields import WireReader
 
 _LOGIN_S_MAX: Final = 30
 _CANCEL: Final = 80877102

@@ -25,6 +25,7 @@ from quorate.sql.typed.operands import (
 from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
+from quorate.sql.typed.wire.announced_types import announced_result, common_varchar, note_generic_uses
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import (
     BOOL,
@@ -107,6 +108,7 @@ def resolved(name: str, arguments: Sequence[Value]) -> tuple[Signature, list[Val
         raise sql_error("42725", f"{name} is not unique for ({types}); add a CAST")
     if ZONE.get() and any(texts := [printed(name, choice.result, one.sql, one.type) for one in arguments]):
         return resolved(name, [Value(*text) if text else one for one, text in zip(arguments, texts, strict=True)])
+    note_generic_uses(choice.signature, arguments, choice.arguments)
     pairs = zip(arguments, choice.arguments, strict=True)
     return choice.signature, [coerced(one, SqlType(kind), "assignment") for one, kind in pairs], choice.result
 
@@ -126,7 +128,13 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
     )
     if any(one.collation == ASCII for one in given):
         sql = ascii_call(name, form, given) or sql
-    return Value(sql, SqlType(result), collation=_collation(form, given, result), call=(form, given))
+    return Value(
+        sql,
+        SqlType(result),
+        collation=_collation(form, given, result),
+        call=(form, given),
+        announced=announced_result(name, form, arguments, result),
+    )
 
 
 def _collation(form: Signature, given: Sequence[Value], result: str) -> str:
@@ -151,7 +159,12 @@ def aggregated(
         function, _, rest = template.partition("(")
         template = f"pg_distinct({literal(function)}, {literal(library.collation_of(given[0].type))}, {rest}"
     sql = template.format(all=", ".join(texts) + order, types=_types(given), over=over)
-    return Value(sql, SqlType(result), collation=_collation(form, given, result))
+    return Value(
+        sql,
+        SqlType(result),
+        collation=_collation(form, given, result),
+        announced=announced_result(name, form, arguments, result),
+    )
 
 
 def set_columns(call: Value, alias: str) -> list[Value]:
@@ -161,7 +174,13 @@ def set_columns(call: Value, alias: str) -> list[Value]:
         name, _, kind = part.rpartition(" ")
         sql = f"{alias}.value" if len(parts) == 1 else f"({alias}.value ->> {place})"
         columns.append(
-            Value(f"unhex({sql})" if kind == "bytea" else sql, SqlType(kind), collation=call.collation, name=name)
+            Value(
+                f"unhex({sql})" if kind == "bytea" else sql,
+                SqlType(kind),
+                collation=call.collation,
+                name=name,
+                announced=call.announced,
+            )
         )
     return columns
 
@@ -328,10 +347,15 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             value.form.read.format(sql) if value.form and value.form.probe else sql,
             value.type,
             collation=value.collation,
+            announced=SqlType(value.type.name),
         )
     if name in _RANKINGS:
+        for count in arguments:
+            count.note_use(INT4)
         return Value(f"{name}({', '.join(coerced(one, INT8).sql for one in arguments)}){over}", _RANKINGS[name])
     if name in _OF_OTHER_ROWS and arguments:
+        for offset in arguments[1:2]:
+            offset.note_use(INT4)
         arguments[::2], arguments[1:2] = unified(arguments[::2], name), [coerced(one, INT8) for one in arguments[1:2]]
         if len(arguments) == 3 and arguments[1].is_nullable:  # without an offset, not even the default is returned
             arguments[2] = arguments[2].renamed(f"iif({arguments[1].sql} IS NULL, NULL, {arguments[2].sql})")
@@ -341,6 +365,7 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             f"{name}({', '.join(one.sql for one in arguments)}){over}",
             arguments[0].type,
             collation=arguments[0].collation,
+            announced=common_varchar(arguments[:1], arguments[0].type) or SqlType(arguments[0].type.name),
         )
     if is_left_to_sqlite(name, arguments) and name.isidentifier():
         return Value(

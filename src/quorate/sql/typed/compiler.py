@@ -94,7 +94,13 @@ def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects)
     refuse_rows(columns)
     shown = [
         TypedColumn(
-            one.name, TEXT if one.type == UNKNOWN else one.type, None, one.collation, "", is_varchar=one.is_varchar
+            one.name,
+            TEXT if one.type == UNKNOWN else one.type,
+            None,
+            one.collation,
+            "",
+            is_varchar=one.is_varchar,
+            announced=one.announced,
         )
         for one in columns
     ]

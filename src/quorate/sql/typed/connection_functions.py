@@ -23,7 +23,6 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.advisory_locks import AdvisoryKey, AdvisoryLocks
 from quorate.sql.typed.cluster_time import LocalMoment, cluster_time_ns, local_moment
-from quorate.sql.typed.copied_rows import CopiedRows
 from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.routines.state import RoutineState
 from quorate.sql.typed.row_notes import RowNotes
@@ -34,6 +33,7 @@ from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
 from quorate.sqlvalues import library, sql_error
 

@@ -28,7 +28,6 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
-from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
@@ -53,6 +52,7 @@ from quorate.sql.typed.transaction_commands import (
     refuse_if_aborted,
     run_command,
 )
+from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 
@@ -93,6 +93,7 @@ class TypedDriver:
 
     # Takes the names and types of a result, and returns what replaces `Prepared.decode`.
     own_decoder: Callable[[Any], Callable[[Any], Any]] | None = None
+    selected_count = -1
 
     def __init__(self, connection: TypedConnection, driver: Driver) -> None:
         self.driver, self._connection, self._space = driver, connection, driver.space
@@ -254,9 +255,10 @@ class TypedDriver:
             if parameters:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
             self._settings.apply()
+            self.selected_count = -1
             with self._as_one(), in_zone(self._connection._time_zone):
                 self.define(sql)
-            return Outcome((), ())
+            return Outcome((), (), self.selected_count if self._connection._is_strict else -1)
         if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):
             if parameters:
                 raise sql_error("42P02", f"{verb.upper()} cannot have parameters; use set_config()")

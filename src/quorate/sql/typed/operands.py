@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.local_times import local_cast
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
 from quorate.sql.typed.syntax import literal
+from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, FLOAT8, TEXT, UNKNOWN, Signature, SqlType, library, sql_error
 
@@ -47,6 +47,8 @@ class Value(NamedTuple):
     is_varchar: bool = False
     # If it is a parameter whose type is not decided yet.
     parameter: DeclaredType | None = None
+    # Its type in PostgreSQL, if that may differ; see `announced_types`. Its values have the same bytes.
+    announced: SqlType | None = None
 
     def note_use(self, target: SqlType, collation: str = "", *, is_varchar: bool = False) -> None:
         """See `DeclaredType.decide`."""
@@ -90,6 +92,7 @@ class Value(NamedTuple):
             name=self.name,
             is_varchar=self.is_varchar,
             parameter=self.parameter,
+            announced=self.announced,
         )
 
 
@@ -143,7 +146,7 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
         raise sql_error("42846", f"cannot cast type {source} to {target}")
     template = local_cast(template, source, target)
     if value.sql == "NULL" or (template == "{0}" and _collation_of(source) == _collation_of(target)):
-        return value._replace(type=target)
+        return value._replace(type=target, announced=None)
     stays_ascii = value.collation == ASCII and target.name in (TEXT.name, _BPCHAR.name)
     collation = value.collation if target.name == source.name or stays_ascii else ""
     return Value(template.format(value.sql), target, value.is_nullable, collation, name=value.name)
@@ -185,10 +188,12 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
     kind = values[0].type if len(types) == 1 and values[0].type.name == name else SqlType(name)
     collation = next((one.collation for one in values if one.collation), "")
     for one in values:
-        one.note_use(kind, collation)
+        one.note_use(kind, collation, is_varchar=values[0].is_varchar)
     found = [coerced(one, kind) for one in values]
     return [
-        one if (one.type, one.collation) == (kind, collation) else one._replace(type=kind, collation=collation)
+        one
+        if (one.type, one.collation) == (kind, collation)
+        else one._replace(type=kind, collation=collation, announced=None)
         for one in found
     ]
 
@@ -216,6 +221,8 @@ def comparable(given: Sequence[Value], operator: str) -> list[str]:
         raise sql_error("0A000", "a list of both text and citext is not supported; cast all its items to one of them")
     if name == "float4" and names.keys() - {name, UNKNOWN.name}:
         values = [coerced(one, FLOAT8) for one in values]
+    if len(values) == 2 and values[0].is_varchar and name == TEXT.name:  # the operators are those of text
+        values[1].note_use(TEXT)
     values = unified(values, operator)
     if values[0].type.element.name == "tsquery" and operator in ("<", "<=", ">", ">="):
         return list(map(_order_of_query, values))

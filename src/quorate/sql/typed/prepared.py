@@ -11,7 +11,6 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_tree
-from quorate.sql.typed.declared_parameters import StoredParameters
 from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.explanations import wants_analysis
 from quorate.sql.typed.float_literals import decided_types, parameter_type
@@ -26,7 +25,8 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
-from quorate.sql.typed.wire_values import WireColumn, text_column, wire_column
+from quorate.sql.typed.wire.declared_parameters import StoredParameters
+from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType, library
 

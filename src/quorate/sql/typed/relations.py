@@ -39,6 +39,8 @@ class TypedColumn(NamedTuple):
     identity: str = ""
     # Whether it is text that was declared as VARCHAR.
     is_varchar: bool = False
+    # For a column of a result; see `Value`.
+    announced: SqlType | None = None
 
 
 class TermIndex(NamedTuple):

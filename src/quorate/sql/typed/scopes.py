@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple, Protocol
 import apsw
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.facts import Facts, Mark, Role
 from quorate.sql.typed.namespaces import JoinAlias, Namespace, Source, Visible
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import SqlType, library, same, sql_error
 

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
-from quorate.sql.typed.declared_parameters import DeclaredType
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.key_lookups import key_lookups
@@ -21,6 +20,8 @@ from quorate.sql.typed.term_lookups import with_term_index
 from quorate.sql.typed.trigram_thresholds import with_threshold
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
 from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
+from quorate.sql.typed.wire.announced_types import common_varchar
+from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded
 from quorate.sqlvalues import BOOL, DYNAMIC, INT8, RECORD, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
@@ -170,11 +171,14 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
     else:
         value = scope.value(inner)
     inner_name = value.name if _has_own_name(inner) else ""
-    name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or target.element.name
+    type_name = "varchar" if term.is_varchar else target.element.name
+    name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or type_name
     if not collation and value.collation in BYTEWISE and target.element.name == TEXT.name:
         collation = value.collation
     value.note_use(target, collation, is_varchar=term.is_varchar)
-    result = coerced(value, target, "explicit")._replace(name=name, collation=collation, is_varchar=term.is_varchar)
+    result = coerced(value, target, "explicit")._replace(
+        name=name, collation=collation, is_varchar=term.is_varchar, announced=target
+    )
     return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 
 
@@ -223,7 +227,8 @@ def known_collation(name: str) -> str:
 
 def _case(term: nodes.Case, scope: Scope) -> Value:
     results = [scope.value(one) for _, one in term.branches]
-    last, *results = unified([scope.value(term.otherwise), *results], "CASE")  # ELSE has the first say in the type
+    given = [scope.value(term.otherwise), *results]  # ELSE has the first say in the type
+    last, *results = unified(given, "CASE")
     check_labels([last, *results], scope.unit)
     if term.subject is None:
         subject, *conditions = ["", *(_truth(one, scope).sql for one, _ in term.branches)]
@@ -240,6 +245,7 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
         is_nullable,
         last.collation,
         name=last.name if _has_own_name(term) else "case",
+        announced=None if last.type.modifiers else common_varchar(given, last.type),
     )
 
 
@@ -408,6 +414,8 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         array, alias = scope.value(term.right), scope.unit.new_alias()
         check_labels([left[0]._replace(sql="NULL", type=left[0].type.array), array], scope.unit)
         if array.type == UNKNOWN:
+            if left[0].collation:
+                array.note_use(left[0].type.array, left[0].collation)
             array = coerced(array, (TEXT if left[0].type in (UNKNOWN, DYNAMIC) else SqlType(left[0].type.name)).array)
         scope.move_into_subquery(term.right)
         elements = applied("unnest", [array])

@@ -44,6 +44,9 @@ _KEYS: Final = """SELECT list.name, part.name, part.desc, lower(part.coll)
 class DefinitionSite(Protocol):
     """What definitions need of a typed connection."""
 
+    # Set by a definition that has stored the rows of a query.
+    selected_count: int
+
     @property
     def collation(self) -> str:
         """That of new text columns which name none."""

@@ -103,6 +103,7 @@ def insert_rows(editor: Editor, table: TableDefinition, query: str) -> None:
     values = ", ".join((one.form.write if one.form else "{0}").format(quoted(one.name)) for one in forms)
     rows = f"WITH quorate_rows {listed(one.name for one in table.columns)} AS ({running_text(editor, query)})"
     editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
+    editor.site.selected_count = editor.site.driver.space.engine.changes()
 
 
 def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | None = None) -> None:

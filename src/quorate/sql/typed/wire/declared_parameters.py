@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from quorate.sqlvalues import DYNAMIC, UNKNOWN, SqlType, labels_of
+from quorate.sqlvalues import DYNAMIC, UNKNOWN, SqlType, enum_collation, labels_of
 
 
 @dataclass(slots=True, unsafe_hash=True)
@@ -20,7 +20,8 @@ class DeclaredType:
         """Note that the parameter is used as a value of some type."""
         if self.type == UNKNOWN and target not in (UNKNOWN, DYNAMIC):
             self.type = SqlType(target.name)
-            self.collation = collation if labels_of(collation) else ""
+            if labels := labels_of(collation):
+                self.collation = enum_collation(labels, is_array=target.is_array)
             self.is_varchar = is_varchar
 
 

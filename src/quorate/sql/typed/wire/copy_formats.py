@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from quorate.sql.typed.wire_bytes import packed_row
+from quorate.sql.typed.wire.fields import packed_row
 from quorate.sqlvalues import sql_error
 
 CopyFields: TypeAlias = list[bytes | None]

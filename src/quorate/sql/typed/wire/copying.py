@@ -11,15 +11,15 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.sql.databases.connection import Database
-from quorate.sql.typed.copied_rows import CopiedRows
-from quorate.sql.typed.copy_formats import CopyFields
-from quorate.sql.typed.copy_statements import CopyStatement, parse_copy
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.transaction_commands import refuse_if_aborted
-from quorate.sql.typed.wire_statements import NO_PARAMETERS, describe, run_stored
-from quorate.sql.typed.wire_values import WireColumn, row_reader, row_writer
+from quorate.sql.typed.wire.copied_rows import CopiedRows
+from quorate.sql.typed.wire.copy_formats import CopyFields
+from quorate.sql.typed.wire.copy_statements import CopyStatement, parse_copy
+from quorate.sql.typed.wire.statements import NO_PARAMETERS, describe, run_stored
+from quorate.sql.typed.wire.values import WireColumn, row_reader, row_writer
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import form_of, sql_error
 

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.sql.typed.copy_formats import BinaryFormat, CopyFormat, CopyLayout, CsvFormat, TextFormat
 from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.wire.copy_formats import BinaryFormat, CopyFormat, CopyLayout, CsvFormat, TextFormat
 from quorate.sqlcore import folded
 from quorate.sqlvalues import FORMS, sql_error
 

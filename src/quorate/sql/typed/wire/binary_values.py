@@ -10,7 +10,8 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.wire_bytes import WireReader, packed_fields, utf8
+from quorate.sql.typed.wire import binary_documents as documents
+from quorate.sql.typed.wire.fields import WireReader, packed_fields, utf8
 from quorate.sqlvalues import FORMS, SqlType, flattened, form_of, intervals, same, shape_of, sql_error
 
 _INVALID: Final = "22P03"
@@ -19,7 +20,9 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 _DAY: Final = timedelta(days=1)
 _NEGATIVE: Final = 0x4000
 _DIMENSION_COUNT_MAX: Final = 6
-_AS_TEXT: Final = ("text", "bpchar", "name", "char", "json", "citext", "void")
+OBJECT_TYPES: Final = ("regclass", "regtype", "regproc", "regprocedure", "regnamespace", "regrole")
+"""Only a statement can look their values up, so they are read as the text of a literal."""
+_AS_TEXT: Final = ("text", "bpchar", "name", "char", "json", "citext")
 
 
 class BinaryForm(NamedTuple):
@@ -124,7 +127,7 @@ def _read_jsonb(data: WireReader) -> Any:
 
 
 _OBJECT_NAME: Final = BinaryForm(
-    lambda form: int(form.partition(" ")[0]).to_bytes(4), lambda data: "{0:010} {0}".format(data.unsigned(4))
+    lambda form: int(form.partition(" ")[0]).to_bytes(4), lambda data: str(data.unsigned(4))
 )
 _FORMS: Final = {
     "bool": BinaryForm(struct.Struct("?").pack, lambda data: min(data.unsigned(1), 1)),
@@ -142,7 +145,10 @@ _FORMS: Final = {
     "timestamptz": _moment("timestamptz", _MICROSECOND, 8),
     "time": BinaryForm(_write_time, _read_time),
     "interval": BinaryForm(_write_interval, _read_interval),
-    **dict.fromkeys(("regclass", "regtype", "regproc", "regnamespace", "regrole"), _OBJECT_NAME),
+    **dict.fromkeys(OBJECT_TYPES, _OBJECT_NAME),
+    "tsvector": BinaryForm(documents.write_tsvector, documents.read_tsvector),
+    "tsquery": BinaryForm(documents.write_tsquery, documents.read_tsquery),
+    "hstore": BinaryForm(documents.write_hstore, documents.read_hstore),
     "inet": BinaryForm(_write_inet, _read_inet),
     "jsonb": BinaryForm(lambda form: b"\1" + FORMS["jsonb"].show(form).encode(), _read_jsonb),
 }

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from contextlib import suppress
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Final
 
@@ -56,7 +57,8 @@ class CopiedRows:
     def close(self) -> None:
         """Forget all rows."""
         if self._file is not None:
-            self._file.close()
+            with suppress(OSError):  # it repeats a write that has failed
+                self._file.close()
             self._file = None
             self._offset = -1
             self._row = []

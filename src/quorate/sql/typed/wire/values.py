@@ -4,10 +4,10 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from quorate.sql.typed.binary_values import binary_form, read_whole
 from quorate.sql.typed.relations import Relations, TypedColumn
 from quorate.sql.typed.type_oids import TypeNumbers, numbers_of, numbers_of_column
-from quorate.sql.typed.wire_bytes import utf8
+from quorate.sql.typed.wire.binary_values import OBJECT_TYPES, binary_form, read_whole
+from quorate.sql.typed.wire.fields import utf8
 from quorate.sqlvalues import (
     DYNAMIC,
     FORMS,
@@ -35,8 +35,9 @@ class WireColumn(NamedTuple):
 def wire_column(column: TypedColumn, relations: Relations) -> WireColumn:
     """Return a column with the numbers that its type has in a schema."""
     enums = relations.enums() if column.collation else {}
-    numbers = numbers_of_column(column, enums)
-    element = numbers_of_column(column._replace(type=column.type.element), enums)
+    kind = column.announced or column.type
+    numbers = numbers_of_column(column._replace(type=kind), enums)
+    element = numbers_of_column(column._replace(type=kind.element), enums)
     return WireColumn(column.name, column.type, numbers, element.oid)
 
 
@@ -62,6 +63,10 @@ def _writer(kind: SqlType, element_oid: int, zone: str, *, is_binary: bool) -> C
 
 @lru_cache(1024)
 def _reader(kind: SqlType, element_oid: int, zone: str, *, is_binary: bool) -> Callable[[bytes], Any]:
+    if kind.element.name in OBJECT_TYPES:
+        if not is_binary:
+            return utf8
+        return lambda data: FORMS[_text_like(kind)].show(read_whole(binary_form(kind, element_oid), data))
     if is_binary and kind != DYNAMIC:
         return partial(read_whole, binary_form(kind, element_oid))
     if zone and kind.element.name == "timestamptz":

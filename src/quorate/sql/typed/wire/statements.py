@@ -7,14 +7,15 @@ from typing import Any, Final, NamedTuple
 
 from quorate.sql.concurrent.results import PART_COUNT
 from quorate.sql.databases.connection import Database
-from quorate.sql.typed.declared_parameters import DeclaredType, StoredParameters
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.type_oids import PG_TYPES, enum_types, type_with_oid
-from quorate.sql.typed.wire_values import WireColumn, text_column, wire_column
-from quorate.sqlvalues import FORMS, TEXT, UNKNOWN, are_labels, enum_collation, labels_of, sql_error
+from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
+from quorate.sql.typed.wire.declared_parameters import DeclaredType, StoredParameters
+from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
+from quorate.sqlvalues import FORMS, TEXT, UNKNOWN, SqlType, are_labels, enum_collation, labels_of, sql_error
 
 _PARAMETER_COUNT_MAX: Final = 65_535
 _OPEN_OIDS: Final = (0, PG_TYPES["unknown"].oid)
@@ -32,11 +33,16 @@ class StatementShape(NamedTuple):
 
     def bound(self, values: Sequence[Any]) -> StoredParameters:
         """Return what the statement takes for the forms of all parameters."""
-        for place, kind in self.used:
-            if kind.collation and values[place] is not None:
-                _check_labels(kind, values[place])
-        types = [replace(kind, is_null=True) if values[place] is None else kind for place, kind in self.used]
+        types = [_type_for(kind, values[place]) for place, kind in self.used]
         return StoredParameters(tuple(types), [values[place] for place, _ in self.used])
+
+
+def _type_for(kind: DeclaredType, form: Any) -> DeclaredType | SqlType:
+    if form is None:
+        return replace(kind, is_null=True)
+    if kind.collation:
+        _check_labels(kind, form)
+    return UNKNOWN if kind.type.element.name in OBJECT_TYPES else kind
 
 
 def _check_labels(enum: DeclaredType, form: str) -> None:
