@@ -4,7 +4,7 @@ Indexes store their results, so each function that is not volatile is a part of 
 on the version of Python, of Unicode or of a library.
 """
 
-from quorate.sqlvalues.array_text import flattened, read_literal, shape_of
+from quorate.sqlvalues.array_text import dumped, flattened, mapped, read_literal, shape_of
 from quorate.sqlvalues.casts import converter
 from quorate.sqlvalues.enums import are_labels, enum_collation, labels_of, supply_collation
 from quorate.sqlvalues.forms import FORMS, VALUE_ERRORS, Converter, data_error, form_of, same
@@ -12,6 +12,7 @@ from quorate.sqlvalues.identifiers import quote_ident
 from quorate.sqlvalues.search_words import DEFAULT_CONFIGURATION, configuration_named
 from quorate.sqlvalues.signatures import SIGNATURES, UNSTORABLE, Signature
 from quorate.sqlvalues.types import (
+    ALIAS_TYPES,
     BOOL,
     DYNAMIC,
     EXTENSION_TYPES,
@@ -21,7 +22,9 @@ from quorate.sqlvalues.types import (
     RECORD,
     TEXT,
     UNKNOWN,
+    VECTOR_TYPES,
     SqlType,
+    alias_form,
     needs_postgresql,
     sql_error,
 )

@@ -29,6 +29,8 @@ def _json_of(name: str, value: Any) -> str:
         fields = shown_fields(value, is_json=True)
         return "{" + ",".join(f"{dumped(one.name)}:{_json_of(one.type, one.value)}" for one in fields) + "}"
     text = form_of(name).show(value)
+    if name == "oid":
+        return dumped(text)
     if name in ("json", "jsonb") or ((name == "numeric" or isinstance(value, int | float)) and text[-1].isdigit()):
         return text
     if name.startswith("timestamp"):

@@ -51,6 +51,7 @@ _MODULES: Final = (
     "namesakes",
     "search_headlines",
     "terms",
+    "catalog_types",
     "arrays",
 )
 for _module in _MODULES:

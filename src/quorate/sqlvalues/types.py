@@ -54,6 +54,10 @@ TEXT: Final = SqlType("text")
 RECORD: Final = SqlType("record")
 EXTENSION_TYPES: Final = ("citext", "hstore")
 """Each belongs to the extension of the same name."""
+ALIAS_TYPES: Final = ("regclass", "regtype", "regproc", "regprocedure", "regnamespace", "regrole")
+"""The OIDs that are shown as names. See `alias_form`."""
+VECTOR_TYPES: Final = {"int2vector": "int2", "oidvector": "oid"}
+"""Arrays that begin at 0, with the types of their elements."""
 
 _ERRORS: Final = {
     "0A": NotSupportedError,
@@ -66,6 +70,11 @@ _ERRORS: Final = {
     "42": ProgrammingError,
     "P0": ProgrammingError,
 }
+
+
+def alias_form(oid: int, name: str) -> str:
+    """Return a value of an alias type. It has the name too, so that only a cast to such a type needs the schema."""
+    return f"{oid:010} {name}"
 
 
 def sql_error(sqlstate: str, text: str) -> sqlite3.Error:

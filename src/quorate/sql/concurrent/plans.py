@@ -3,6 +3,7 @@
 import contextlib
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -115,18 +116,21 @@ class Planner:
                     written |= {table: None} if code == "OpenWrite" else {}
             elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
                 plan.may_fail_halfway = True
-            elif code in ("VOpen", "VUpdate") and not self._is_json_each(engine, operand):
+            elif code in ("VOpen", "VUpdate") and not self._reads_no_table(engine, operand):
                 names[messages.DATABASE], plan.has_virtual_tables = None, True
         plan.tables = tuple(names)
         plan.is_loggable = all(table.is_loggable for table in written)
         plan.has_triggers = any(table.has_triggers for table in written)
         return plan, list(written)
 
-    def _is_json_each(self, engine: apsw.Connection, address: str) -> bool:
-        """Return whether a virtual table is that function, which reads nothing but its argument."""
-        if "json_each" in self.schema.entries:
-            return False
-        return address in [row[5] for row in _program(engine, "SELECT 1 FROM json_each('[]')", ())]
+    def _reads_no_table(self, engine: apsw.Connection, address: str) -> bool:
+        """Return whether a virtual table is a function that reads nothing but its argument, or the schema."""
+        for name, argument in (("json_each", "[]"), ("pg_catalog", "pg_class")):
+            if name not in self.schema.entries:
+                with suppress(apsw.SQLError):  # only an engine with the library has the catalog
+                    if address in [row[5] for row in _program(engine, f"SELECT 1 FROM {name}('{argument}')", ())]:
+                        return True
+        return False
 
     def _new_plan(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:
         from apsw.ext import query_info

@@ -14,7 +14,7 @@ Columns = tuple[tuple[str, str | None], ...]
 
 _ROW_VERBS = frozenset(["insert", "update", "delete", "replace"])
 _CONTROL_VERBS = frozenset(["begin", "commit", "end", "rollback", "savepoint", "release"])
-_NAMES_TABLE = re.compile(r"\b(?:from|in)\b", re.IGNORECASE)
+_NAMES_TABLE = re.compile(r"\b(?:from|in|pg_catalog)\b", re.IGNORECASE)
 # All other pragmas are about the connection.
 _CONTENT_PRAGMAS = re.compile(
     r"(?:table|index|foreign_key)_\w+|\w+_(?:check|count)(?<!max_page_count)|(?:user|schema)_version|application_id"

@@ -25,6 +25,7 @@ from quorate.sql.typed.operands import (
 from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
+from quorate.sql.typed.system.values import begins_at_zero, type_of, vector_call
 from quorate.sql.typed.wire.announced_types import announced_result, common_varchar, note_generic_uses
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import (
@@ -121,6 +122,8 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
     """Return a call that is not an aggregate. For a set, the name of its type is `Signature.result`."""
     if name in _SQLITE_OPERATORS and is_left_to_sqlite(name, arguments):
         return Value(f"({''.join(one.sql for one in arguments[:-1])} {name} {arguments[-1].sql})", DYNAMIC)
+    if any(map(begins_at_zero, arguments)):
+        return vector_call(name, arguments, applied)
     form, given, result = resolved(name, arguments)
     texts, template = [one.sql for one in given], form.template if given else form.template.replace(", {all}", "")
     sql = (ZONE.get() and local_call(name, form, texts)) or template.format(
@@ -217,6 +220,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         names = {first.type.name, arguments[0].type.name}
         if names <= {*INTEGERS} or names <= {"date", "timestamp", "timestamptz"}:  # compared without a cast
             value = coerced(value, arguments[0].type, "explicit")
+    elif name == "pg_typeof" and len(arguments) == 1:
+        value = type_of(arguments[0], scope.unit.relations)
     elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
     elif len(arguments) == 1 and _is_cast(name, arguments[0]):
@@ -231,6 +236,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     else:
         value = applied(name, arguments)
         if role_of(name) == "set":
+            scope.refuse_sets(call.arguments, "another one")
             value = _in_select_list(value, name, scope)
             facts.note_mark(call, Mark(Role.SET, scope.level))
         elif volatility := volatility_of(name):
@@ -291,7 +297,7 @@ def _for_sqlite(value: Value) -> str:
 
 
 def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
-    if scope.sets is None or scope.sets.keys() - {call.sql} or "," in call.type.name:
+    if scope.sets is None or "," in call.type.name:
         raise unsupported(f"{name}() in this place", "put it into FROM")
     return set_columns(call, scope.sets.setdefault(call.sql, scope.unit.new_alias()))[0]
 

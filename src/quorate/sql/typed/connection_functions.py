@@ -33,6 +33,7 @@ from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
 from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
 from quorate.sqlvalues import library, sql_error
@@ -107,6 +108,12 @@ class ConnectionFunctions:
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
         # It commits the steps of sequences at once, so that no transaction waits for another one's.
         self._other: sqlite3.Connection | None = None
+        # Returns the schema that the running statement sees. Each typed connection sets it.
+        self.shown_catalog: Callable[[], Catalog] | None = None
+        # The rows of pg_catalog, and whether this statement has checked that they are current.
+        self._system: Any = None
+        self._is_system_current = False
+        install_catalog(engine, self._system_catalog)
         register = partial(engine.create_scalar_function, flags=apsw.SQLITE_INNOCUOUS)
         register("pg_now", lambda *_: self._time(self._transaction_start), 0, deterministic=True)
         register(
@@ -125,7 +132,7 @@ class ConnectionFunctions:
             "pg_setval": lambda name, value, is_called=1: self._step(name, value, is_called),
             "pg_currval": lambda *name: self.last_values.get(*[Reader(one).table_name() for one in name]),
             "pg_setting": self._setting,
-            "pg_backend_pid": lambda: self.backend_pid,
+            "pg_connection_number": lambda: self.backend_pid,
             "pg_sleep": self._sleep,
             "pg_serial_sequence": self._serial_sequence,
             "pg_database_name": lambda: session.store.name,
@@ -195,6 +202,16 @@ class ConnectionFunctions:
         """A number for this connection. It is random, because the connections to a database are on many machines."""
         return int(self._session.store.pages.db.executor.rng.randrange(1, 2**31))
 
+    def _system_catalog(self) -> CatalogSource:
+        if not self._is_system_current:
+            from quorate.sql.typed.system.loading import current_snapshot
+
+            catalog = (self.shown_catalog or self._catalog)()
+            self._system = current_snapshot(self._system, catalog, self._engine, self._session, self.settings)
+            self._is_system_current = True
+        source: CatalogSource = self._system
+        return source
+
     def _setting(self, name: str, may_lack: int = 0) -> str | None:
         return self.settings.find(name) if may_lack else self.settings.show(name)
 
@@ -210,6 +227,7 @@ class ConnectionFunctions:
         self._results = self._inherited
         self._inherited = {}
         self._run = _NO_RUN
+        self._is_system_current = False
         self._transaction_start = self._transaction_start or self._statement_start
         self.settings.apply()
         if self.locks.has_lost_any():

@@ -99,6 +99,9 @@ class TypedDriver:
         self.driver, self._connection, self._space = driver, connection, driver.space
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
+        self._functions = driver.companion
+        weak = weakref.proxy(self)
+        self._shown_catalog = lambda: weak._shown().catalog
         self._advisory_locks = driver.companion.locks
         self._repeating = driver.companion.repeating
         self._routine_state = driver.companion.routines
@@ -217,6 +220,8 @@ class TypedDriver:
                 self._settings.apply()
 
     def _statements_of(self, sql: str) -> tuple[PlainStatement, ...]:
+        # Several connections can share one driver.
+        self._functions.shown_catalog = self._shown_catalog
         self._settings.zone_of_connection = self._connection._time_zone
         check_text(self._space.engine, sql, ProgrammingError)
         statements = plain_statements(sql) or (PlainStatement("", ""),)

@@ -147,6 +147,11 @@ def new_sequence(name: str, options: str) -> SequenceRow:
     return _with_options(_options(Reader(options)), None, name)
 
 
+def cache_size(options: str) -> int:
+    """Return what the options of a sequence say after CACHE. It has no effect."""
+    return int(_options(Reader(options)).get("cache", 1))
+
+
 def _options(reader: Reader) -> dict[str, Any]:
     given: dict[str, Any] = {}
     while reader.word:

@@ -15,6 +15,7 @@ from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.stored_views import depends_on_session, is_as_stored, zone_of_literals
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.system.layouts import SYSTEM_SCHEMAS, system_tables
 from quorate.sql.typed.terms import compile_filter
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import (
@@ -35,7 +36,9 @@ def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:
     key = folded(name if item.schema in ("", "main", "temp") else f"{item.schema}.{name}")
     if relations is None or (relation := relations.relation(key)) is None:
         if key.startswith(("pg_", "information_schema.")):
-            raise unsupported(f"PostgreSQL's catalog {key}", "use the introspection of the ORM, or sqlite_schema")
+            if key.removeprefix("pg_catalog.") in system_tables():
+                raise sql_error("42501", f"{key} can only be read; change the schema with ALTER")
+            raise unsupported(f"the table {key} of PostgreSQL's catalog")
         raise sql_error("42P01", f'relation "{item.schema}{"." * bool(item.schema)}{name}" does not exist')
     scope.unit.tables.append(relation)
     return relation, f"{quoted(item.schema)}." * bool(item.schema) + quoted(name)
@@ -121,6 +124,12 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
             if folded(name) in outer.copies and scope.unit.relations is not None:
                 source.original = scope.unit.relations.relation(folded(name))
             return text, source
+    if key := _system_name(item, name, scope):
+        system = system_tables()[key].relation
+        columns = Source.of(system, alias, "").columns
+        text, source = _derived(f"pg_catalog('{key}')", columns, alias, scope, is_hidden=is_hidden)
+        source.original = system
+        return text, source
     relation, text = stored_table(item, scope)
     if not scope.unit.is_stored and scope.unit.relations is not None:
         _require_populated(relations_below(relation, scope.unit.relations))
@@ -148,6 +157,16 @@ def _require_populated(relations: list[Relation]) -> None:
 def _is_kept_apart(view: Relation, unit: Unit) -> bool:
     assert unit.relations is not None, "the view was found there"
     return any(map(is_union_all, nodes_of_view(view, unit.relations))) and keeps_unions_apart(unit)
+
+
+def _system_name(item: nodes.FromItem, name: str, scope: Scope) -> str:
+    """Return the key in `system_tables`, or the empty text. A table of the application keeps its name."""
+    relations = scope.unit.relations
+    if item.schema in SYSTEM_SCHEMAS:
+        name = f"{item.schema}.{name}".removeprefix("pg_catalog.")
+    elif item.schema or not name.startswith("pg_") or (relations and relations.relation(folded(name))):
+        return ""
+    return name if name in system_tables() else ""
 
 
 def _would_capture(item: nodes.FromItem, alias: str, scope: Scope) -> bool:

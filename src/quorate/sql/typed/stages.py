@@ -18,7 +18,12 @@ from quorate.sqlvalues import INT4
 def from_clause(origin: str, scope: Scope) -> str:
     """Return FROM for some sources, with the sets that the select list has called for."""
     origins = [origin] if origin else []
-    origins += [f"json_each({call}) AS {alias}" for call, alias in (scope.sets or {}).items()]
+    sets = scope.sets or {}
+    if len(sets) > 1:  # they advance together, and the shorter ones end in NULL
+        rows = scope.unit.new_alias()
+        origins.append(f"json_each(pg_side_by_side({', '.join(sets)})) AS {rows}")
+        sets = {f"json_array({rows}.value -> {place})": alias for place, alias in enumerate(sets.values())}
+    origins += [f"json_each({call}) AS {alias}" for call, alias in sets.items()]
     return " FROM " + " CROSS JOIN ".join(origins) if origins else ""
 
 

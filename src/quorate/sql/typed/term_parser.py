@@ -7,7 +7,7 @@ from typing import Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
-from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
+from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, VECTOR_TYPES, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
@@ -23,7 +23,7 @@ _RANKS: Final = {
         _IS: "is isnull notnull",
         _COMPARISON: "= == <> != < <= > >=",
         _PREDICATE: " ".join(("not", *_PREDICATES)),
-        _OTHER: "|| -> ->> & | << >> " + _OF_POSTGRESQL,
+        _OTHER: "operator || -> ->> & | << >> " + _OF_POSTGRESQL,
         _SUM: "+ -",
         _PRODUCT: "* / %",
         _POWER: "^",
@@ -111,6 +111,8 @@ class TermParser(Reader, ABC):
         while (rank := _RANKS.get(word := self.words[self.place], -1)) >= rank_min:
             if (word == "not" and self.peek() not in _PREDICATES) or (word == "at" and self.peek() != "time"):
                 break
+            if word == "operator" and self.peek() != "(":
+                break
             term = self._continued(term, word, rank)
         if word in _UNITS and isinstance(term, nodes.Cast) and term.type.name == "interval":  # it is not an alias
             raise unsupported(f"{word.upper()} after this interval", f"write n * INTERVAL '1 {word}'")
@@ -128,7 +130,13 @@ class TermParser(Reader, ABC):
             return self._predicate(left)
         if rank in (_AT, _COLLATE, _SUFFIX):
             return self._suffix(left)
-        self.place += 1
+        if self.take("operator ("):
+            self.take("pg_catalog .")
+            if (word := self.next()) not in _RANKS or word.isalpha():
+                raise sql_error("42883", f"operator does not exist: {word}")
+            self.expect(")")
+        else:
+            self.place += 1
         name = _SYNONYMS.get(word, word).replace("??", "?") + (self.take("|", "&") if word == "?" else "")
         if word == "@":  # only before an operand is `@?` the absolute value of a parameter
             name += self.expect("?")
@@ -211,6 +219,9 @@ class TermParser(Reader, ABC):
             raise unsupported(f'a cast from "char" to {target}', "use ascii()")
         if self.words[self.place - 1] == '"char"':
             return _as_one_byte(term)
+        spelled = self.words[start + 2 if self.words[start] == "pg_catalog" else start].strip('"')
+        if spelled in ("oid", *ALIAS_TYPES, *VECTOR_TYPES):  # no column can have these types
+            target = SqlType(spelled).array if target.is_array else SqlType(spelled)
         name = Reader(self.source(start)).table_name() if target.element == DYNAMIC else ""
         is_varchar = not {"varchar", "varying"}.isdisjoint(self.words[start : self.place])
         return nodes.Cast(term, target, name, is_varchar=is_varchar)
@@ -231,6 +242,8 @@ class TermParser(Reader, ABC):
             return self._parameter()
         if word == "(":
             items = self._parenthesized()
+            if self.take("."):
+                return FunctionCall(f"{self.name()} of a record", items)
             return items[0] if len(items) == 1 else Operation("row", items)
         if self.is_name:
             return (None if word[0] == '"' else self._keyword(word)) or self._named()
@@ -399,6 +412,10 @@ class TermParser(Reader, ABC):
         self.expect(")")
         if name.startswith("jsonb_path_"):
             _leave_path_as_text(call.arguments)
+        if name in ("nextval", "currval", "setval"):
+            match call.arguments:  # they look up the name themselves, without the cost of the catalog
+                case [nodes.Cast(Constant(str()), SqlType("regclass")) as sequence, *_]:
+                    sequence.type = SqlType("text")
         if name in ("length", "get_bit", "set_bit") and call.arguments:
             refuse_bit_string(call.arguments[0])
         if self.take("within group ("):  # the sorted values become the last arguments

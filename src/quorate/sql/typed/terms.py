@@ -16,6 +16,7 @@ from quorate.sql.typed.operands import ASCII, ASCII_NAMES, BYTEWISE, Value, coer
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.system.values import begins_at_zero, cast_target, vector_as_array
 from quorate.sql.typed.term_lookups import with_term_index
 from quorate.sql.typed.trigram_thresholds import with_threshold
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
@@ -161,7 +162,7 @@ def _parameter(term: nodes.Parameter, scope: Scope) -> Value:
 
 
 def _cast(term: nodes.Cast, scope: Scope) -> Value:
-    target, inner, collation = term.type, term.term, ""
+    target, inner, collation = cast_target(term.type, is_stored=scope.unit.is_stored), term.term, ""
     if target.element == DYNAMIC:
         if (labels := scope.unit.relations.enums().get(term.name) if scope.unit.relations else None) is None:
             raise sql_error("42704", f'type "{term.name}" does not exist')
@@ -170,6 +171,8 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         value = _array(inner.operands, scope, target)
     else:
         value = scope.value(inner)
+    if target.is_array and begins_at_zero(value):
+        return vector_as_array(value, target)
     inner_name = value.name if _has_own_name(inner) else ""
     type_name = "varchar" if term.is_varchar else target.element.name
     name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or type_name
@@ -211,7 +214,7 @@ def _array(items: list[Term], scope: Scope, target: SqlType | None = None) -> Va
 
 def _collate(term: nodes.Collate, scope: Scope) -> Value:
     value, name = scope.value(term.term), term.collation
-    if value.type.name not in (TEXT.name, TEXT.array.name, "bpchar", UNKNOWN.name, DYNAMIC.name):
+    if value.type.name not in (TEXT.name, TEXT.array.name, "bpchar", "name", UNKNOWN.name, DYNAMIC.name):
         raise sql_error("42804", f"collations are not supported by type {value.type}")
     if folded(name) in ASCII_NAMES:
         return value._replace(collation=ASCII)

@@ -93,7 +93,8 @@ class OidKind(IntEnum):
     EXTENSION = 10
     DATABASE = 11
     ROLE = 12
-    RULE = 13
+    OPERATOR_CLASS = 13
+    CODEC = 14
 
 
 def assigned_oids(kind: OidKind, keys: Iterable[str]) -> dict[str, int]:

@@ -25,6 +25,7 @@ from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredC
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.system.values import storable_type
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
@@ -69,7 +70,10 @@ def compiled_query(editor: Editor, query: str, names: tuple[str, ...]) -> tuple[
 
 
 def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
-    kind, stored = TEXT if column.type == UNKNOWN else column.type, StoredColumn("text", column.stored_collation)
+    kind, stored = (
+        TEXT if column.type == UNKNOWN else storable_type(column.type),
+        StoredColumn("text", column.stored_collation),
+    )
     is_bytewise = column.collation in BYTEWISE and not kind.is_array
     return ColumnDefinition(
         name,

@@ -1,0 +1,140 @@
+"""The functions that describe an object by its OID. As in PostgreSQL, an unknown OID gives NULL."""
+
+from functools import partial
+
+from quorate.sql.typed.schema.index_texts import HELPER
+from quorate.sql.typed.schema.model import IndexPart
+from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.system.definitions import DefinitionTexts, view_text
+from quorate.sql.typed.system.layouts import system_tables
+from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
+from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
+from quorate.sqlcore import quoted
+from quorate.sqlvalues import dumped
+
+
+@catalog_function("pg_table_is_visible")
+def _is_table_visible(snapshot: CatalogSnapshot, oid: int) -> bool | None:
+    relation = snapshot.objects.by_oid.get(oid)
+    return None if relation is None else relation.schema != "information_schema"
+
+
+def _exists_in(table: str, snapshot: CatalogSnapshot, oid: int) -> bool | None:
+    return True if snapshot.rows(table, "oid", oid) else None
+
+
+for _kind, _table in {"type": "type", "function": "proc", "collation": "collation", "opclass": "opclass"}.items():
+    catalog_function(f"pg_{_kind}_is_visible")(partial(_exists_in, f"pg_{_table}"))
+
+
+@catalog_function("pg_relation_is_publishable")
+def _is_publishable(snapshot: CatalogSnapshot, oid: int) -> bool | None:
+    relation = snapshot.objects.by_oid.get(oid)
+    return None if relation is None else (relation.kind, relation.schema) == (TABLE, PUBLIC)
+
+
+@catalog_function("current_schemas")
+def _current_schemas(snapshot: CatalogSnapshot, with_implicit: int) -> str:
+    names = [TEMPORARY, "pg_catalog", PUBLIC] if with_implicit else [PUBLIC]
+    return dumped([name for name in names if name in snapshot.objects.schemas])
+
+
+@catalog_function("pg_my_temp_schema")
+def _temporary_schema(snapshot: CatalogSnapshot) -> int:
+    return NAMESPACES[TEMPORARY] if TEMPORARY in snapshot.objects.schemas else 0
+
+
+@catalog_function("pg_get_userbyid")
+def _user_name(snapshot: CatalogSnapshot, oid: int) -> str:
+    if oid == OWNER_OID:
+        return snapshot.settings.user
+    return str(snapshot.row("pg_roles", "oid", oid).get("rolname", f"unknown (OID={oid})"))
+
+
+@catalog_function("pg_encoding_to_char")
+def _encoding_name(_snapshot: CatalogSnapshot, number: int) -> str:
+    if (name := {-1: "", 0: "SQL_ASCII", 6: "UTF8"}.get(number)) is None:
+        raise unsupported(f"the encoding {number}")
+    return name
+
+
+@catalog_function("col_description")
+def _column_comment(snapshot: CatalogSnapshot, oid: int, number: int) -> str | None:
+    rows = snapshot.rows("pg_description", "objoid", oid)
+    return next((row["description"] for row in rows if row["objsubid"] == number), None)
+
+
+@catalog_function("obj_description")
+def _comment(snapshot: CatalogSnapshot, oid: int, table: str = "") -> str | None:
+    found = snapshot.row("pg_description", "objoid", oid)
+    if table and (table not in system_tables() or system_tables()[table].oid != found.get("classoid")):
+        return None
+    return _column_comment(snapshot, oid, 0)
+
+
+@catalog_function("pg_get_constraintdef")
+def _constraint_text(snapshot: CatalogSnapshot, oid: int, is_pretty: int = 0) -> str | None:
+    if (found := snapshot.objects.constraints.get(oid)) is None:
+        return None
+    return DefinitionTexts(snapshot.objects, found.relation, is_pretty=bool(is_pretty)).constraint(found.definition)
+
+
+@catalog_function("pg_get_indexdef")
+def _index_text(snapshot: CatalogSnapshot, oid: int, number: int = 0, is_pretty: int = 0) -> str | None:
+    if (relation := snapshot.objects.by_oid.get(oid)) is None or relation.index is None:
+        return None
+    texts = DefinitionTexts(snapshot.objects, relation, is_pretty=bool(is_pretty))
+    if number == 0:
+        return texts.index()
+    parts = (*relation.index.parts, *map(IndexPart, relation.index.include))
+    return texts.key(parts[number - 1]) if 1 <= number <= len(parts) else ""
+
+
+@catalog_function("pg_get_viewdef")
+def _view_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
+    relation = snapshot.objects.by_oid.get(oid)
+    return None if relation is None else view_text(relation)
+
+
+# -- sizes --------
+
+
+def _size_bytes(snapshot: CatalogSnapshot, relation: PgRelation, name: str) -> int:
+    """Count the pages of a tree, which reads them all."""
+    schema = "temp" if relation.schema == TEMPORARY else "main"
+    return sum(size for (size,) in snapshot.run("SELECT pgsize FROM dbstat(?, 1) WHERE name = ?", (schema, name)))
+
+
+@catalog_function("pg_relation_size", "pg_table_size")
+def _own_size(snapshot: CatalogSnapshot, oid: int) -> int | None:
+    if (relation := snapshot.objects.by_oid.get(oid)) is None:
+        return None
+    names = [relation.name]
+    for entry in snapshot.objects.catalog.entries if relation.index else ():
+        if (helper := HELPER.fullmatch(entry.name)) and helper[1] == relation.name:
+            names.append(entry.name)
+        elif entry.table == relation.table.name and not entry.sql and relation.constraint:  # SQLite has named it
+            columns = tuple(row[2] for row in snapshot.run(f"PRAGMA index_info({quoted(entry.name)})"))
+            if columns == relation.constraint.columns:
+                names.append(entry.name)
+    return sum(_size_bytes(snapshot, relation, name) for name in names)
+
+
+@catalog_function("pg_indexes_size")
+def _indexes_size(snapshot: CatalogSnapshot, oid: int) -> int | None:
+    if (relation := snapshot.objects.by_oid.get(oid)) is None:
+        return None
+    return sum(_own_size(snapshot, one.oid) or 0 for one in relation.dependents)
+
+
+@catalog_function("pg_total_relation_size")
+def _total_size(snapshot: CatalogSnapshot, oid: int) -> int | None:
+    size = _own_size(snapshot, oid)
+    return None if size is None else size + (_indexes_size(snapshot, oid) or 0)
+
+
+@catalog_function("pg_database_size")
+def _database_size(snapshot: CatalogSnapshot, name: str) -> int:
+    if name != snapshot.session.store.name:
+        raise unsupported("the size of another database", "connect to it")
+    return int(snapshot.run("PRAGMA page_count")[0][0] * snapshot.run("PRAGMA page_size")[0][0])

@@ -1,0 +1,325 @@
+"""The rows of pg_catalog about tables, views, indexes and sequences."""
+
+from collections.abc import Iterator
+from functools import cache, partial
+from typing import Final
+
+from quorate.sql.typed import sequences
+from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
+from quorate.sql.typed.schema.texts import columns_of
+from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns, view_text
+from quorate.sql.typed.system.layouts import system_tables
+from quorate.sql.typed.system.objects import (
+    MATERIALIZED,
+    NAMESPACES,
+    PUBLIC,
+    SEQUENCE,
+    TABLE,
+    TEMPORARY,
+    VIEW,
+    PgRelation,
+    Row,
+    has_default,
+)
+from quorate.sql.typed.system.operator_classes import METHODS, operator_class_oid
+from quorate.sql.typed.system.snapshot import CatalogSnapshot, relation_rows
+from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlcore import folded
+from quorate.sqlvalues import BOOL, INT8, alias_form, dumped
+
+_KINDS: Final = {"primary key": "p", "unique": "u", "foreign key": "f", "check": "c", "exclude": "x"}
+_ACTIONS: Final = {"no action": "a", "restrict": "r", "cascade": "c", "set null": "n", "set default": "d"}
+_IDENTITIES: Final = {"always": "a", "by default": "d"}
+_OF_SEQUENCE: Final = tuple(
+    ColumnDefinition(name, kind, is_nullable=False)
+    for name, kind in (("last_value", INT8), ("log_cnt", INT8), ("is_called", BOOL))
+)
+_DESCENDING, _NULLS_FIRST = 1, 2
+
+
+def _columns(snapshot: CatalogSnapshot, relation: PgRelation) -> list[ColumnDefinition]:
+    if relation.index:
+        return index_columns(snapshot.objects, relation)
+    return list(_OF_SEQUENCE if relation.kind == SEQUENCE else relation.table.columns)
+
+
+def _row_estimate(snapshot: CatalogSnapshot, relation: PgRelation) -> float:
+    """Return what the planner's statistics say, or -1 if there are none."""
+    if relation.kind == SEQUENCE:
+        return 1.0
+    counts = {}
+    if "sqlite_stat1" in snapshot.objects.catalog.by_name:
+        query = "SELECT idx, CAST(stat AS INTEGER) FROM main.sqlite_stat1 WHERE tbl = ?"
+        counts = dict(snapshot.run(query, (relation.table.name,)))
+    return float(counts.get(relation.name, max(counts.values(), default=0 if relation.index else -1)))
+
+
+def _has_triggers(snapshot: CatalogSnapshot, relation: PgRelation) -> bool:
+    """PostgreSQL checks foreign keys with triggers, and psql looks for such keys only if this is true."""
+    return bool(
+        any(one.parent for one in relation.constraints)
+        or snapshot.rows("pg_constraint", "confrelid", relation.oid)
+        or snapshot.rows("pg_trigger", "tgrelid", relation.oid)
+    )
+
+
+@relation_rows("pg_class", "oid", "relname")
+def _classes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    index = relation.index
+    is_stored = relation.kind in (TABLE, MATERIALIZED)
+    row = {
+        "oid": relation.oid,
+        "relname": relation.name,
+        "relnamespace": NAMESPACES[relation.schema],
+        "reltype": relation.oid + 1 if relation.has_rows and relation.schema in (PUBLIC, TEMPORARY) else 0,
+        "relam": METHODS["heap"] if is_stored else 0,
+        "reltuples": partial(_row_estimate, snapshot, relation),
+        "relhasindex": any(one.index for one in relation.dependents),
+        "relpersistence": "t" if relation.schema == TEMPORARY else "p",
+        "relkind": relation.kind,
+        "relnatts": lambda: len(_columns(snapshot, relation)),
+        "relchecks": len([one for one in relation.constraints if one.check]),
+        "relhastriggers": partial(_has_triggers, snapshot, relation),
+        "relreplident": "d" if is_stored else "n",
+    }
+    if index:
+        row |= {"relam": METHODS[index.method], "reloptions": dumped(index.options) if index.options else None}
+    yield row
+
+
+def storage_of(type_name: str, length: int) -> str:
+    """Return the class of storage that PostgreSQL has for a type."""
+    if length != -1 or type_name in ("tsquery", "int2vector", "oidvector"):
+        return "p"
+    return "m" if type_name in ("numeric", "inet") else "x"
+
+
+@relation_rows("pg_attribute", "attrelid")
+def _attributes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    for number, column in enumerate(_columns(snapshot, relation), 1):
+        kind = snapshot.objects.numbers_of(column)
+        yield {
+            "attrelid": relation.oid,
+            "attname": column.name,
+            "atttypid": kind.oid,
+            "attlen": kind.length,
+            "attnum": number,
+            "attndims": 1 if column.type.is_array and relation.kind == TABLE else 0,
+            "atttypmod": kind.modifier,
+            "attstorage": storage_of(column.type.name, kind.length),
+            "attnotnull": not column.is_nullable,
+            "atthasdef": has_default(column),
+            "attidentity": _IDENTITIES.get(column.identity, ""),
+            "attgenerated": "s" if column.generated else "",
+            "attcollation": snapshot.objects.collation_of(column),
+        }
+
+
+@relation_rows("pg_attrdef", "adrelid")
+def _defaults(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    for number, column in enumerate(relation.table.columns, 1):
+        if relation.has_rows and has_default(column):
+            yield {
+                "oid": snapshot.objects.default_oid(relation, column),
+                "adrelid": relation.oid,
+                "adnum": number,
+                "adbin": cache(partial(expression_cell, snapshot.objects, relation, column)),
+            }
+
+
+@relation_rows("pg_constraint", "conrelid")
+def _constraints(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    objects = snapshot.objects
+    for one in relation.constraints:
+        names = [part.column for part in one.index.parts] if one.index else one.columns
+        row = {
+            "oid": objects.constraint_oid(relation, one.name),
+            "conname": one.name,
+            "connamespace": NAMESPACES[relation.schema],
+            "contype": _KINDS[one.kind],
+            "condeferrable": one.is_deferrable,
+            "condeferred": one.is_deferred,
+            "convalidated": one.is_valid,
+            "conrelid": relation.oid,
+            "connoinherit": not one.check,
+            "conkey": dumped(list(map(relation.number_of, names))) if names else None,
+            "conbin": partial(expression_cell, objects, relation, [one.check]),
+            **dict.fromkeys(("confupdtype", "confdeltype", "confmatchtype"), " "),
+        }
+        if index := objects.index_of(relation, one):
+            row["conindid"] = index.oid
+        if parent := objects.tables.get(folded(one.parent)):
+            row |= {
+                "confrelid": parent.oid,
+                "confkey": dumped(list(map(parent.number_of, one.parent_columns))),
+                "confupdtype": _ACTIONS[one.on_update],
+                "confdeltype": _ACTIONS[one.on_delete],
+                "confmatchtype": "s",
+            }
+        yield row
+
+
+def _order_of(part: IndexPart) -> int:
+    if part.is_descending:
+        return _DESCENDING if part.nulls == "last" else _DESCENDING | _NULLS_FIRST
+    return _NULLS_FIRST if part.nulls == "first" else 0
+
+
+@relation_rows("pg_index", "indexrelid", "indrelid")
+def _indexes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    objects = snapshot.objects
+    if (index := relation.index) is None or relation.owner is None:
+        return
+    names = [*(part.column for part in index.parts), *index.include]
+    keys = list(zip(index.parts, index_columns(objects, relation), strict=False))
+    yield {
+        "indexrelid": relation.oid,
+        "indrelid": relation.owner.oid,
+        "indnatts": len(names),
+        "indnkeyatts": len(index.parts),
+        "indisunique": index.is_unique,
+        "indnullsnotdistinct": not index.are_nulls_distinct,
+        "indisprimary": relation.constraint is not None and relation.constraint.kind == "primary key",
+        "indisexclusion": index.constraint == "exclude",
+        "indimmediate": not index.is_deferrable,
+        "indkey": dumped(list(map(relation.number_of, names))),
+        "indcollation": dumped([objects.collation_of(column) for _, column in keys]),
+        "indclass": dumped([operator_class_oid(objects, index.method, *key) for key in keys]),
+        "indoption": dumped(list(map(_order_of, index.parts))),
+        "indexprs": partial(
+            expression_cell, objects, relation, [one.expression for one in index.parts if one.expression]
+        ),
+        "indpred": partial(expression_cell, objects, relation, [index.condition]),
+    }
+
+
+@relation_rows("pg_sequence", "seqrelid")
+def _sequences(_snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if row := relation.sequence:
+        yield {
+            "seqrelid": relation.oid,
+            "seqtypid": PG_TYPES[row.type].oid,
+            "seqstart": row.start,
+            "seqincrement": row.increment,
+            "seqmax": row.highest,
+            "seqmin": row.lowest,
+            "seqcache": sequences.cache_size(relation.column.identity_options if relation.column else ""),
+            "seqcycle": row.cycles,
+        }
+
+
+@relation_rows("pg_description")
+def _comments(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    texts = []
+    if relation.has_rows:
+        texts = [relation.table.comment, *(one.comment for one in relation.table.columns)]
+    elif relation.index and not relation.constraint:
+        texts = [relation.index.comment]
+    for number, text in enumerate(texts):
+        if text:
+            yield comment_row("pg_class", relation.oid, text) | {"objsubid": number}
+    for one in relation.constraints:
+        if one.comment:
+            yield comment_row("pg_constraint", snapshot.objects.constraint_oid(relation, one.name), one.comment)
+
+
+def comment_row(table: str, oid: int, text: str) -> Row:
+    """Return a row of pg_description for an object in a table of the catalog."""
+    return {"objoid": oid, "classoid": system_tables()[table].oid, "objsubid": 0, "description": text}
+
+
+def _dependency(table: str, oid: int, kind: str, on: PgRelation, column: str) -> Row:
+    return {
+        "classid": system_tables()[table].oid,
+        "objid": oid,
+        "refclassid": system_tables()["pg_class"].oid,
+        "refobjid": on.oid,
+        "refobjsubid": on.number_of(column),
+        "deptype": kind,
+    }
+
+
+@relation_rows("pg_depend")
+def _dependencies(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    objects = snapshot.objects
+    for one in relation.dependents:
+        if one.column:
+            kind = "i" if one.column.identity in _IDENTITIES else "a"
+            yield _dependency("pg_class", one.oid, kind, relation, one.column.name)
+            if one.column.identity == "serial":
+                yield _dependency("pg_attrdef", objects.default_oid(relation, one.column), "n", one, "")
+        elif one.constraint:
+            key = {
+                "refclassid": system_tables()["pg_constraint"].oid,
+                "refobjid": objects.constraint_oid(relation, one.name),
+            }
+            yield _dependency("pg_class", one.oid, "i", relation, "") | key
+        elif one.index:
+            used = sorted(filter(relation.number_of, columns_of(one.index)))
+            yield from (_dependency("pg_class", one.oid, "a", relation, name) for name in used)
+    for column in filter(has_default, relation.table.columns if relation.has_rows else ()):
+        kind = "i" if column.generated else "a"
+        yield _dependency("pg_attrdef", objects.default_oid(relation, column), kind, relation, column.name)
+    for constraint in relation.constraints:
+        oid = objects.constraint_oid(relation, constraint.name)
+        yield from (_dependency("pg_constraint", oid, "a", relation, name) for name in constraint.columns)
+        if parent := objects.tables.get(folded(constraint.parent)):
+            yield from (_dependency("pg_constraint", oid, "n", parent, name) for name in constraint.parent_columns)
+            if index := objects.index_of(relation, constraint):
+                yield _dependency("pg_constraint", oid, "n", index, "")
+
+
+# -- the views of pg_catalog --------
+
+
+def _named(snapshot: CatalogSnapshot, relation: PgRelation, prefix: str) -> Row:
+    return {"schemaname": relation.schema, f"{prefix}name": relation.name, f"{prefix}owner": snapshot.settings.user}
+
+
+@relation_rows("pg_tables", "tablename")
+def _table_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if relation.kind == TABLE:
+        row = snapshot.row("pg_class", "oid", relation.oid)
+        yield _named(snapshot, relation, "table") | {
+            "hasindexes": row["relhasindex"],
+            "hastriggers": row["relhastriggers"],
+        }
+
+
+@relation_rows("pg_views", "viewname")
+def _view_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if relation.kind == VIEW:
+        yield _named(snapshot, relation, "view") | {"definition": view_text(relation)}
+
+
+@relation_rows("pg_indexes", "tablename", "indexname")
+def _index_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if relation.index:
+        texts = DefinitionTexts(snapshot.objects, relation)
+        yield _named(snapshot, relation, "index") | {"tablename": relation.table.name, "indexdef": texts.index}
+
+
+def _last_value(snapshot: CatalogSnapshot, relation: PgRelation) -> int | None:
+    assert relation.sequence is not None, "it is a sequence"
+    rows = []
+    if relation.name in snapshot.objects.sequences:
+        rows = snapshot.run(f"SELECT last FROM {sequences.TABLE} WHERE name = ? AND is_called", (relation.name,))
+    elif "sqlite_sequence" in snapshot.objects.catalog.by_name:
+        query = "SELECT seq FROM sqlite_sequence WHERE name = ? AND seq >= ?"
+        rows = snapshot.run(query, (relation.table.name, relation.sequence.start))
+    return int(rows[0][0]) if rows else None
+
+
+@relation_rows("pg_sequences", "sequencename")
+def _sequence_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if row := relation.sequence:
+        yield _named(snapshot, relation, "sequence") | {
+            "data_type": alias_form(PG_TYPES[row.type].oid, PG_TYPES[row.type].spelling),
+            "start_value": row.start,
+            "min_value": row.lowest,
+            "max_value": row.highest,
+            "increment_by": row.increment,
+            "cycle": row.cycles,
+            "cache_size": snapshot.row("pg_sequence", "seqrelid", relation.oid)["seqcache"],
+            "last_value": partial(_last_value, snapshot, relation),
+        }

@@ -1,0 +1,1 @@
+"""The rows and functions about functions and triggers."""

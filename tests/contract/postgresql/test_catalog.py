@@ -1,0 +1,92 @@
+"""pg_catalog and information_schema say what they say in PostgreSQL."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.contract.postgresql.catalog_comparison import FILTERS, different_rows
+from tests.contract.postgresql.outcomes import differences, empty_pair, outcome
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SCHEMA = Path(__file__).with_name("catalog.sql").read_text()
+SCRIPTS = {
+    "aliases": """
+        SELECT 'Orders'::regclass, 'public."Order Line"'::regclass::text, 'pg_class'::regclass::oid, 0::regclass, 7::regclass
+        SELECT to_regclass('nothing'), to_regclass('other.orders'), to_regclass('information_schema.tables'), to_regclass('order')
+        !SELECT 'nothing'::regclass
+        !SELECT 'a b'::regclass
+        !SELECT 'nothing'::regtype
+        SELECT t::regtype FROM unnest('{int,char,character varying(3),timestamp with time zone,mood[],_int8,float,orders}'::text[]) t
+        SELECT to_regtype('geometry'), to_regtype('"char"'), to_regtype('hstore'), 'int8'::regtype::int, '{int,text}'::regtype[]::text
+        SELECT 'a ' || 'orders'::regclass, concat('orders'::regclass), to_json('mood'::regtype), to_json(7::oid), (-1)::oid
+        SELECT pg_typeof(1), pg_typeof(email), pg_typeof(mood), pg_typeof(count(*)) FROM (SELECT 1) o LEFT JOIN customer ON true GROUP BY email, mood
+        SELECT format_type(1042, NULL), format_type(1042, -1), format_type(1231, 655366), format_type(0, 0), format_type(1, NULL)
+        SELECT typinput = 'pg_catalog.array_in'::regproc FROM pg_type WHERE oid IN ('23', 1007) ORDER BY oid
+        SELECT relname FROM pg_class WHERE oid = ANY('{orders,bare}'::regclass[]) OR oid = 'ticket'::regclass ORDER BY 1
+        SELECT pg_size_pretty(n) FROM unnest('{0,10239,10240,-20000,10485247,10485248,123456789012}'::int8[]) n""",
+    "vectors": """
+        SELECT indkey, indkey[0], indkey[2], indkey[0:0], (indkey::int2[])[1], indkey::text FROM pg_index WHERE indexrelid = 'once'::regclass
+        SELECT array_lower(indkey, 1), array_upper(indkey, 1), array_position(indkey, 3::int2), 2 = ANY(indkey) FROM pg_index WHERE indexrelid = 'once'::regclass
+        SELECT unnest(indkey), generate_subscripts(indkey, 1), unnest(indoption) FROM pg_index WHERE indexrelid = 'by_time'::regclass
+        SELECT k.* FROM pg_index, unnest(indkey, indoption) WITH ORDINALITY k WHERE indexrelid = 'by_time'::regclass
+        SELECT (r.k).x, r.n FROM (SELECT information_schema._pg_expandarray(indkey) k, (information_schema._pg_expandarray(indkey)).n FROM pg_index WHERE indexrelid = 'once'::regclass) r""",
+    "queries": """
+        SELECT relname FROM pg_catalog.pg_class WHERE relname OPERATOR(pg_catalog.~) '^(by_t.*)$' COLLATE pg_catalog.default ORDER BY 1
+        SELECT 2 OPERATOR(pg_catalog.+) 3 OPERATOR(*) 4, current_schemas(false), 1 operator
+        SELECT relname, count(*), array_agg(attname ORDER BY attname) FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE attnum > 0 AND relname = 'customer' GROUP BY c.oid
+        SELECT relkind, relkind::text || '!', upper(relname), relkind = 'r'::"char", relkind = ANY(ARRAY['r', 'v']) FROM pg_class WHERE relname LIKE 'ba%e'
+        SELECT enumlabel, n FROM pg_enum FULL JOIN (VALUES ('sad'), ('odd')) v (n) ON n = enumlabel ORDER BY 1, 2
+        SELECT n, t.typname FROM (VALUES ('sad'), ('odd')) v (n) LEFT JOIN (pg_enum e JOIN pg_type t ON t.oid = enumtypid) ON n = enumlabel ORDER BY 1
+        SELECT column_name FROM information_schema.columns WHERE table_name = 'orders' AND column_default = '0'
+        SELECT setting, unit FROM pg_settings WHERE name = 'work_mem'
+        SELECT count(*) FROM pg_database WHERE datname = current_database()
+        SELECT pg_total_relation_size('orders') > pg_relation_size('orders'), pg_database_size(current_database()) > 0""",
+    "changes": """
+        BEGIN
+        CREATE TABLE listed AS SELECT oid, relname, relkind FROM pg_class WHERE relname = 'orders'
+        ALTER TABLE orders RENAME TO purchases
+        SELECT listed.relname, c.relname FROM listed JOIN pg_class c ON c.oid = listed.oid
+        CREATE TABLE counted (n int); INSERT INTO counted SELECT 2 * attnum FROM pg_attribute WHERE attrelid = 'purchases'::regclass AND attnum > 0
+        ANALYZE counted
+        SELECT reltuples FROM pg_class WHERE relname = 'counted'
+        SAVEPOINT a; CREATE SEQUENCE later
+        SELECT nextval('later'::text::regclass), nextval('later'::regclass)
+        SELECT last_value FROM pg_sequences WHERE sequencename = 'later'
+        ROLLBACK TO a
+        SELECT to_regclass('later'), to_regclass('purchases')
+        ROLLBACK
+        SELECT to_regclass('orders'), to_regclass('purchases')""",
+}
+
+
+@pytest.fixture(scope="module")
+def pair(postgresql):
+    with empty_pair(postgresql) as opened:
+        for one in opened:
+            one.execute(SCHEMA)
+        yield opened
+
+
+@pytest.mark.parametrize("table", FILTERS)
+def test_a_table_has_the_rows_of_postgresql(pair, table):
+    assert different_rows(pair, table) == ([], [])
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_statements_give_the_answers_of_postgresql(pair, name):
+    assert differences(pair, SCRIPTS[name]) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("DELETE FROM pg_enum", "42501"),
+        ("SELECT * FROM pg_locks", "0A000"),
+        ("SELECT relfilenode FROM pg_class", "42703"),
+        ("CREATE VIEW names AS SELECT relname FROM pg_class", "0A000"),
+        ("CREATE INDEX ON bare ((n::oid))", "0A000"),
+    ],
+)
+def test_what_cannot_be_true_is_refused(pair, text, code):
+    assert outcome(pair[0], text) == f"error {code}"
