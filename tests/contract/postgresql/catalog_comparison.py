@@ -14,11 +14,15 @@ FILTERS = {
     "pg_constraint": f"conrelid {OWN}",
     "pg_index": f"indrelid {OWN}",
     "pg_sequence": "true",
+    "pg_trigger": "NOT tgisinternal",
+    "pg_proc": f"pronamespace {PUBLIC} AND proname LIKE 'shop%'",
+    "information_schema.routines": "routine_name LIKE 'shop%'",
+    "information_schema.triggers": "true",
     "pg_enum": "true",
     "pg_type": "typtype = 'e' OR typname IN ('int4', '_int4', 'varchar', 'jsonb', 'timestamptz', 'int2vector', 'citext')",
     "pg_description": f"objoid {OWN}",
     "pg_depend": "objid IN (SELECT seqrelid FROM pg_sequence) AND refclassid = 'pg_class'::regclass",
-    **dict.fromkeys(("pg_tables", "pg_views", "pg_indexes", "pg_sequences"), "schemaname = 'public'"),
+    **dict.fromkeys(("pg_tables", "pg_views", "pg_matviews", "pg_indexes", "pg_sequences"), "schemaname = 'public'"),
     **{f"information_schema.{one}": "table_schema = 'public'" for one in ("tables", "columns", "views")},
     "information_schema.sequences": "true",
     **{
@@ -45,6 +49,11 @@ READINGS = {
     "indexprs": "pg_get_expr({}, indrelid), pg_get_indexdef(indexrelid, 0, true), pg_get_indexdef(indexrelid, 1, false)",
     "indpred": "pg_get_expr({}, indrelid)",
     "indclass": "(SELECT opcname FROM pg_opclass WHERE oid = {}[0] AND opcmethod <> 783)",
+    "prolang": "(SELECT lanname FROM pg_language WHERE oid = {}), pg_get_functiondef(oid), obj_description(oid)",
+    "proargtypes": "array_to_string({}::regtype[], ' '), oid::regprocedure::text::regprocedure",
+    "specific_name": "rtrim({}, '0123456789')",
+    "tgfoid": "{}::regproc, pg_get_triggerdef(oid), pg_get_triggerdef(oid, true), obj_description(oid, 'pg_trigger')",
+    "tgconstraint": "pg_get_constraintdef({})",
     "atttypmod": "{0}, format_type(atttypid, {0})",
 }
 # They describe files, or the rules that PostgreSQL makes of a view.

@@ -158,6 +158,9 @@ def _comments(snapshot: CatalogSnapshot) -> Iterator[Row]:
     yield comment_row("pg_namespace", NAMESPACES[PUBLIC], "standard public schema")
     for name in _installed(snapshot):
         yield comment_row("pg_extension", _EXTENSION_OIDS[name], _EXTENSIONS[name][1])
+    for oid, function in snapshot.objects.functions.items():
+        if function.comment:
+            yield comment_row("pg_proc", oid, function.comment)
 
 
 @database_rows("pg_settings")

@@ -14,7 +14,7 @@ from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
 from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.system.expressions import expression_text
-from quorate.sql.typed.system.objects import MATERIALIZED, VIEW, PgRelation, SchemaObjects
+from quorate.sql.typed.system.objects import PgRelation, SchemaObjects
 from quorate.sqlvalues import TEXT, labels_of, quote_ident
 
 
@@ -24,7 +24,8 @@ def _names(names: Iterable[str]) -> str:
 
 def view_text(view: PgRelation) -> str | None:
     """Return the query of a view, as it was written."""
-    return f" {view.table.query};" if view.kind in (VIEW, MATERIALIZED) and view.table.query else None
+    query = view.table.query or view.table.materialized_query
+    return f" {query};" if query and view.has_rows else None
 
 
 def index_columns(objects: SchemaObjects, relation: PgRelation) -> list[ColumnDefinition]:
@@ -35,7 +36,7 @@ def index_columns(objects: SchemaObjects, relation: PgRelation) -> list[ColumnDe
         column = relation.table.column(part.column) or ColumnDefinition("expr")
         if part.expression:
             with suppress(sqlite3.Error):  # it has SQLite's syntax
-                value = compile_expression(part.expression, relation_of(relation.table), relations=objects.catalog)
+                value = compile_expression(part.expression, relation_of(relation.table), relations=objects.relations)
                 column = ColumnDefinition(
                     value.name or "expr", value.type, value.is_varchar, labels=labels_of(value.collation)
                 )
@@ -57,13 +58,15 @@ class DefinitionTexts:
     def expression(self, source: str, target: str = TEXT.name) -> str:
         """Return an expression. A literal gets the target as its type."""
         table = relation_of(self._relation.table)
-        return expression_text(source, table, self._objects.catalog, target, is_pretty=self._is_pretty)
+        return expression_text(source, {table.name: table}, self._objects.relations, target, is_pretty=self._is_pretty)
 
     def default(self, column: ColumnDefinition) -> str:
         """Return the default or the generation of a column."""
         for one in self._relation.dependents:
             if column.identity and one.column is column:
                 return f"nextval({literal(quote_ident(one.name))}::regclass)"
+        if column.type.name == "timestamptz" and column.stored.default.startswith("'"):  # the source may lack its zone
+            return self.expression(column.stored.default, column.type.name)
         return self.expression(column.generated or column.default, self._objects.type_of(column).name)
 
     def expressions(self, sources: list[str]) -> str:
@@ -127,7 +130,7 @@ class DefinitionTexts:
             words.append(self._method_and_parts(index))
             if index.condition:
                 words.append(f"WHERE ({self.expression(index.condition)})")
-        else:
+        elif one.columns:
             words.append(
                 _names(one.columns) if index.are_nulls_distinct else f"NULLS NOT DISTINCT {_names(one.columns)}"
             )

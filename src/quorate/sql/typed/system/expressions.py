@@ -28,6 +28,7 @@ _COMPARISONS: Final = {
     "is not": "IS DISTINCT FROM",
 }
 _FLOATS: Final = ("float4", "float8")
+_NUMBERS: Final = {*INTEGERS, *_FLOATS, "numeric"}
 # PostgreSQL has operators for each pair of types in one of these, and so needs no cast.
 _FAMILIES: Final = ({*INTEGERS}, {*_FLOATS}, {"date", "timestamp", "timestamptz"})
 _WITH_CONFIGURATION: Final = (
@@ -72,13 +73,15 @@ class _Piece(NamedTuple):
     shape: _Shape = _Shape.ATOM
 
 
-def expression_text(source: str, table: Relation, relations: Relations, target: str, *, is_pretty: bool) -> str:
-    """Return an expression on a table. A literal gets the target as its type."""
+def expression_text(
+    source: str, tables: Mapping[str, Relation], relations: Relations, target: str, *, is_pretty: bool
+) -> str:
+    """Return an expression on a table, or on OLD and NEW. A literal gets the target as its type."""
     try:
         term = Parser(source).expression()
         unit = Unit(relations, compile_term, compile_query, is_stored=True)
         with in_zone(""):
-            scope = Scope(unit, None, [Source.of(table, table.name, "")])
+            scope = Scope(unit, None, [Source.of(one, name, name) for name, one in tables.items()])
             printer = _Printer(scope, relations.enums(), is_pretty=is_pretty)
             piece = printer.piece(term)
         return printer.converted(piece, target).text if piece.type == UNKNOWN.name else piece.text
@@ -161,7 +164,12 @@ class _Printer:
             case nodes.Reference():
                 name = self._scope.value(term).name
                 is_call = term.is_keyword and not self._scope.own_columns(name)
-                return _Piece(name.upper() if is_call else quote_ident(name), self._type(term))
+                row = f"{term.table}." if len(self._scope.sources) > 1 and term.table else ""
+                return _Piece(name.upper() if is_call else row + quote_ident(name), self._type(term))
+            case nodes.Star(table):
+                return _Piece(f"{table}.*", "record")
+            case nodes.Case():
+                return self._case(term)
             case nodes.Cast():
                 return self._cast(term)
             case nodes.FunctionCall():
@@ -182,6 +190,15 @@ class _Printer:
                 return _Piece(f"ARRAY[{inner}]::{type_text(SqlType(name, term.type.modifiers))}", name)
             return self._array(term.term.operands, name.removesuffix("[]"))
         return self.converted(self.piece(term.term), name, term.type.modifiers)
+
+    def _case(self, term: nodes.Case) -> _Piece:
+        otherwise, *results = map(self.piece, [term.otherwise, *(result for _, result in term.branches)])
+        kind = _common([otherwise, *results])
+        lines = ["", f"CASE {self.piece(term.subject).text}" if term.subject else "CASE"]
+        for (condition, _), result in zip(term.branches, results, strict=True):
+            test = self._compared([term.subject, condition])[1] if term.subject else self.piece(condition)
+            lines.append(f"    WHEN {test.text} THEN {self.converted(result, kind).text}")
+        return _Piece("\n".join([*lines, f"    ELSE {self.converted(otherwise, kind).text}", "END"]), kind)
 
     def _array(self, items: list[nodes.Term], kind: str = "") -> _Piece:
         pieces = list(map(self.piece, items))
@@ -265,11 +282,10 @@ class _Printer:
             return self._logic(nodes.Operation("not", [nodes.Operation("is not", term.operands)]))
         if (name[-1].isalpha() and name not in _COMPARISONS) or len(term.operands) > 2:
             raise unsupported("printing this operator")
-        kind = self._type(term)
+        kind = BOOL.name if name in _COMPARISONS else self._type(term)
         if len(term.operands) == 1:
             return self._grouped(f"{name} {self._operand(self.piece(term.operands[0]))}", kind)
-        is_on_numbers = {*map(self._type, term.operands)} <= {*INTEGERS, *_FLOATS, "numeric"}
-        if name in _COMPARISONS or (is_on_numbers and name in ("+", "-", "*", "/")):
+        if name in _COMPARISONS or (name in ("+", "-", "*", "/") and {*map(self._type, term.operands)} <= _NUMBERS):
             left, right = self._compared(term.operands)
         else:
             left, right = self._arguments(nodes.Operation(name.removeprefix("!"), term.operands), term.operands)

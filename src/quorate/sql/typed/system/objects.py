@@ -9,6 +9,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.model import (
@@ -51,6 +53,9 @@ class PgRelation:
     # The table of an index or of a sequence, and the reverse.
     owner: "PgRelation | None" = None
     dependents: "list[PgRelation]" = field(default_factory=list)
+    # Those of a table. A constraint trigger is among both.
+    constraints: tuple[ConstraintDefinition, ...] = ()
+    triggers: tuple[TriggerDefinition, ...] = ()
     # An index, and the constraint that it stands for.
     index: IndexDefinition | None = None
     constraint: ConstraintDefinition | None = None
@@ -62,11 +67,6 @@ class PgRelation:
     def has_rows(self) -> bool:
         """Whether it is a table or a view."""
         return self.kind not in (INDEX, SEQUENCE)
-
-    @property
-    def constraints(self) -> tuple[ConstraintDefinition, ...]:
-        """Its own."""
-        return self.table.constraints if self.kind == TABLE else ()
 
     @property
     def qualified(self) -> str:
@@ -115,6 +115,8 @@ class SchemaObjects:
         self.sequences = sequences
         self.labels = catalog.enums()
         self.enums = enum_types(self.labels)
+        # What an expression of a definition can see, apart from its own table.
+        self.relations = Relation("", {}, enum_types=self.labels)
         self.schemas = [name for name in NAMESPACES if name != TEMPORARY or temporary]
         # The tables and views by their folded names, and all relations of the application.
         self.tables: dict[str, PgRelation] = {}
@@ -140,6 +142,14 @@ class SchemaObjects:
             names = [row[1] for row in run(f"PRAGMA table_info({quoted(table.name)})")]
             table = replace(table, columns=tuple(map(ColumnDefinition, names)))
         relation = PgRelation(table.name, VIEW if table.kind == "view" else TABLE, schema, table)
+        if table.materialized_query:
+            relation.kind = MATERIALIZED
+        relation.triggers = tuple(self.catalog.routines.on_table(table.name))
+        relation.constraints = table.constraints + tuple(
+            ConstraintDefinition(one.name, "trigger", is_deferrable=one.is_deferrable, is_deferred=one.is_deferred)
+            for one in relation.triggers
+            if one.is_constraint
+        )
         self.tables[folded(table.name)] = relation
         self.own.append(relation)
         for key in table.constraints:
@@ -219,6 +229,17 @@ class SchemaObjects:
         return frozenset(
             f"{one.method} {part.operator_class}" for one in indexes for part in one.parts if part.operator_class
         )
+
+    @cached_property
+    def trigger_oids(self) -> dict[str, int]:
+        """By `TriggerDefinition.key`."""
+        return assigned_oids(OidKind.TRIGGER, (one.key for one in self.catalog.routines.triggers))
+
+    @cached_property
+    def functions(self) -> dict[int, FunctionDefinition]:
+        """The stored ones by their OIDs."""
+        functions = self.catalog.routines.functions
+        return {oid: functions[name] for name, oid in assigned_oids(OidKind.FUNCTION, functions).items()}
 
     # -- types and collations --------
 

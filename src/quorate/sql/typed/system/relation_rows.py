@@ -27,7 +27,7 @@ from quorate.sql.typed.type_oids import PG_TYPES
 from quorate.sqlcore import folded
 from quorate.sqlvalues import BOOL, INT8, alias_form, dumped
 
-_KINDS: Final = {"primary key": "p", "unique": "u", "foreign key": "f", "check": "c", "exclude": "x"}
+_KINDS: Final = {"primary key": "p", "unique": "u", "foreign key": "f", "check": "c", "exclude": "x", "trigger": "t"}
 _ACTIONS: Final = {"no action": "a", "restrict": "r", "cascade": "c", "set null": "n", "set default": "d"}
 _IDENTITIES: Final = {"always": "a", "by default": "d"}
 _OF_SEQUENCE: Final = tuple(
@@ -57,9 +57,9 @@ def _row_estimate(snapshot: CatalogSnapshot, relation: PgRelation) -> float:
 def _has_triggers(snapshot: CatalogSnapshot, relation: PgRelation) -> bool:
     """PostgreSQL checks foreign keys with triggers, and psql looks for such keys only if this is true."""
     return bool(
-        any(one.parent for one in relation.constraints)
+        relation.triggers
+        or any(one.parent for one in relation.constraints)
         or snapshot.rows("pg_constraint", "confrelid", relation.oid)
-        or snapshot.rows("pg_trigger", "tgrelid", relation.oid)
     )
 
 
@@ -80,6 +80,7 @@ def _classes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
         "relnatts": lambda: len(_columns(snapshot, relation)),
         "relchecks": len([one for one in relation.constraints if one.check]),
         "relhastriggers": partial(_has_triggers, snapshot, relation),
+        "relispopulated": relation.kind != MATERIALIZED or relation.table.is_populated,
         "relreplident": "d" if is_stored else "n",
     }
     if index:
@@ -221,6 +222,9 @@ def _comments(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     for one in relation.constraints:
         if one.comment:
             yield comment_row("pg_constraint", snapshot.objects.constraint_oid(relation, one.name), one.comment)
+    for trigger in relation.triggers:
+        if trigger.comment:
+            yield comment_row("pg_trigger", snapshot.objects.trigger_oids[trigger.key], trigger.comment)
 
 
 def comment_row(table: str, oid: int, text: str) -> Row:
@@ -290,6 +294,16 @@ def _table_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row
 def _view_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     if relation.kind == VIEW:
         yield _named(snapshot, relation, "view") | {"definition": view_text(relation)}
+
+
+@relation_rows("pg_matviews", "matviewname")
+def _materialized_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if relation.kind == MATERIALIZED:
+        yield _named(snapshot, relation, "matview") | {
+            "hasindexes": bool(relation.dependents),
+            "ispopulated": relation.table.is_populated,
+            "definition": view_text(relation),
+        }
 
 
 @relation_rows("pg_indexes", "tablename", "indexname")
