@@ -41,7 +41,8 @@ def _second_characters() -> frozenset[str]:
     return frozenset(text[1] for text in table("contractions"))
 
 
-def _level_key(text: str, level: int = 0) -> str:
+def weights_of(text: str, level: int = 0) -> str:
+    """Return the weights of a text on one level."""
     if _second_characters().isdisjoint(text):
         return text.translate(_LEVELS[level])
     # A contraction is two or three characters with weights of their own, as a Thai vowel and the next consonant.
@@ -56,12 +57,12 @@ def _level_key(text: str, level: int = 0) -> str:
     return "".join(parts)
 
 
-_cached_key: Final = lru_cache(16_384)(_level_key)
+_cached_key: Final = lru_cache(16_384)(weights_of)
 
 
 def text_key(text: str) -> tuple[str, ...]:
     """Return a key for sorting."""
-    return _level_key(text, 0), _level_key(text, 1), _level_key(text, 2), text
+    return weights_of(text, 0), weights_of(text, 1), weights_of(text, 2), text
 
 
 def compare_texts(left: str, right: str) -> int:
@@ -74,8 +75,8 @@ def compare_texts(left: str, right: str) -> int:
         if one != other:
             return -1 if one < other else 1
     else:
-        first = _cached_key(left) if len(left) <= _CACHED_LENGTH_MAX else _level_key(left)
-        second = _cached_key(right) if len(right) <= _CACHED_LENGTH_MAX else _level_key(right)
+        first = _cached_key(left) if len(left) <= _CACHED_LENGTH_MAX else weights_of(left)
+        second = _cached_key(right) if len(right) <= _CACHED_LENGTH_MAX else weights_of(right)
         if first != second:
             return -1 if first < second else 1
     return -1 if text_key(left) < text_key(right) else 1

@@ -52,6 +52,8 @@ _MODULES: Final = (
     "search_headlines",
     "terms",
     "catalog_types",
+    "shortcuts",
+    "sort_keys",
     "arrays",
 )
 for _module in _MODULES:

@@ -3,6 +3,7 @@
 import math
 from array import array
 from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import lru_cache
 from itertools import pairwise, product
 from typing import Final, NamedTuple
 
@@ -104,6 +105,7 @@ declare("@@ ts_match_tt(text, text) -> bool", f"pg_ts_match({_VECTOR}{{0}}), {_Q
 # -- ranks --------
 
 
+@lru_cache(maxsize=16)
 def _read_weights(form: str) -> list[float]:
     given = unpacked(form)
     if len(shape_of(given)) != 1 or len(given) < 4 or None in given or max(given[:4]) > 1:

@@ -5,7 +5,6 @@ The patterns run on an outline of the text, in which one character stands for ea
 
 import re
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorate.sqlvalues import letters
@@ -25,6 +24,7 @@ _ATTRIBUTES: Final = r"""(?:[\w\s=#/:.&?%~-]++|"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.
 _FLAGS: Final = re.ASCII | re.IGNORECASE | re.DOTALL
 
 _PLAIN: Final = re.compile(r"[a-zé]++(?=[\s,;!?)]|\.\s|\Z)", _FLAGS)
+_PLAIN_TEXT: Final = re.compile(r"(?:[a-zé]{1,500}+(?:[,;!?.]?\s++|[,;!?]?\Z|\.\Z))*+", _FLAGS)
 _WORD: Final = re.compile(r"\d*+[a-zé´][a-z\dé´]*+", _FLAGS)
 _HYPHENS: Final = re.compile(r"(?:-(?:[a-zé]|\d++[a-zé´])[a-z\dé´]*+)++", _FLAGS)
 _LABELS: Final = re.compile(r"[a-z\d]++(?:[._-][a-z\d]++)*+", _FLAGS)
@@ -52,8 +52,8 @@ class SearchToken(NamedTuple):
     text: str
 
 
-@lru_cache(maxsize=8192)
-def _class_of(character: str) -> str:
+def _class_of(code: int) -> str:
+    character = chr(code)
     if character.isascii():
         return character
     if letters.is_alphanumeric(character):
@@ -61,9 +61,12 @@ def _class_of(character: str) -> str:
     return " " if character in SPACES else _MARK if letters.CATEGORIES[ord(character)] == "M" else _OTHER
 
 
+_CLASSES: Final = letters.Translation(_class_of)
+
+
 def outline_of(text: str) -> str:
     """Return a text of the same length, with é for every letter or digit beyond ASCII."""
-    return text if text.isascii() else "".join(map(_class_of, text))
+    return text if text.isascii() else text.translate(_CLASSES)
 
 
 class _Scanner:
@@ -139,6 +142,13 @@ class _Scanner:
         if self._end(_AFTER_COMPOUND.match, compound_end):  # this hyphen is not the sign of a number
             parts.append(self._take("space", compound_end + 1))
         return [whole, *parts]
+
+
+def plain_words(text: str) -> list[str] | None:
+    """Return the words of a text that has only words, spaces and simple punctuation, and None for any other."""
+    if _PLAIN_TEXT.fullmatch(outline_of(text)):
+        return [one.rstrip(",;!?.") for one in text.split()]
+    return None
 
 
 def tokens_of(text: str) -> Iterator[SearchToken]:

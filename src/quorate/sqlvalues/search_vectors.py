@@ -10,7 +10,7 @@ from quorate.sqlvalues.array_text import dumped, flattened, unpacked
 from quorate.sqlvalues.forms import FORMS, ValueForm
 from quorate.sqlvalues.json_text import parsed
 from quorate.sqlvalues.search_tokens import LEXEME_BYTES_MAX, SPACES
-from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, POSITION_MAX, analyzed
+from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, POSITION_MAX, lexemes_of
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.types import sql_error
 
@@ -49,6 +49,9 @@ def read_vector(text: str) -> Lexemes:
         if not word:
             raise sql_error("42601", f'syntax error in tsvector: "{text[:200]}"')
         positions = lexemes.setdefault(read_lexeme(word), {})
+        if places.isdigit() and 0 < (position := int(places)) <= POSITION_MAX:
+            positions.setdefault(position, 0)
+            continue
         for place in places.upper().replace("*", "A").split(",") if places else ():
             if not (position := min(int(place.rstrip(WEIGHTS)), POSITION_MAX)):
                 raise sql_error("42601", f'wrong position info in tsvector: "{text[:200]}"')
@@ -61,6 +64,10 @@ def _printed(lexemes: Lexemes, count_max: int = _POSITIONS_COUNT_MAX) -> str:
     for lexeme, positions in sorted(lexemes.items()):
         if len(lexeme.encode()) > LEXEME_BYTES_MAX:
             raise sql_error("54000", f"word is too long (max {LEXEME_BYTES_MAX} bytes)")
+        if len(positions) == 1 and count_max:
+            ((position, weight),) = positions.items()
+            entries.append(f"{quoted_lexeme(lexeme)}:{position}{WEIGHTS[weight] if weight else ''}")
+            continue
         kept = islice(sorted(positions.items()), count_max)
         places = ",".join([f"{position}{WEIGHTS[weight] if weight else ''}" for position, weight in kept])
         entries.append(quoted_lexeme(lexeme) + ":" * bool(places) + places)
@@ -81,12 +88,13 @@ FORMS["tsvector"] = ValueForm(lambda text: _printed(read_vector(text)), sort_key
 
 
 @function("to_tsvector(text, text) -> tsvector")
+@lru_cache(maxsize=8)  # a ranked search needs the vector of a row twice
 def _to_tsvector(configuration: str, *texts: str) -> str:
     lexemes: Lexemes = {}
     offset = 0
     for text in texts:
         position = gap = 0
-        for _, lexeme, position in analyzed(configuration, text):
+        for position, lexeme in enumerate(lexemes_of(configuration, text), 1):
             if lexeme:
                 lexemes.setdefault(lexeme, {})[min(offset + position, POSITION_MAX)] = 0
                 gap = 1  # no phrase continues in the next text

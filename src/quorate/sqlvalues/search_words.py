@@ -9,7 +9,7 @@ from functools import cache, lru_cache
 from typing import Any, Final
 
 from quorate.sqlvalues import letters
-from quorate.sqlvalues.search_tokens import SearchToken, tokens_of
+from quorate.sqlvalues.search_tokens import SearchToken, plain_words, tokens_of
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.stop_words import STOP_WORDS
 from quorate.sqlvalues.types import sql_error
@@ -19,6 +19,7 @@ CURRENT_CONFIGURATION: Final = "pg_search_configuration()"
 POSITION_MAX: Final = 16_383
 
 _STEMMED_BYTES_MAX: Final = 1000
+_WITHOUT_POSITION: Final = ("space", "tag", "markup")
 _HAS_DIGIT: Final = re.compile("[0-9]").search
 # Indexes store stems, so a stemmer is used only if its source is that of snowballstemmer 2.2.0.
 _DIGESTS: Final = {
@@ -84,15 +85,15 @@ def lowered(text: str) -> str:
 
 
 @lru_cache(maxsize=20_000)
-def _lexeme(language: str, token: SearchToken) -> str:
-    word = lowered(token.text)
-    if language == "simple" or token.kind not in ("word", "compound") or _HAS_DIGIT(word):
+def _lexeme(language: str, kind: str, text: str) -> str:
+    word = lowered(text)
+    if language == "simple" or kind not in ("word", "compound") or _HAS_DIGIT(word):
         return word
-    if language in ("russian", "hindi") and token.text.isascii():
+    if language in ("russian", "hindi") and text.isascii():
         language = "english"
     if word in STOP_WORDS.get(language, ()):
         return ""
-    if len(token.text.encode()) > _STEMMED_BYTES_MAX:
+    if len(text.encode()) > _STEMMED_BYTES_MAX:
         return word
     return _stemmer_class(language)().stemWord(word) or word  # a stemmer has state, so threads cannot share one
 
@@ -101,8 +102,16 @@ def analyzed(configuration: str, text: str) -> Iterator[tuple[SearchToken, str, 
     """Yield each token with its lexeme, which may be empty, and its position. A stop word takes a position too."""
     language, position = configuration_named(configuration), 0
     for token in tokens_of(text):
-        if token.kind in ("space", "tag", "markup"):
+        if token.kind in _WITHOUT_POSITION:
             yield token, "", position
         else:
             position = min(position + 1, POSITION_MAX)
-            yield token, _lexeme(language, token), position
+            yield token, _lexeme(language, *token), position
+
+
+def lexemes_of(configuration: str, text: str) -> list[str]:
+    """Return the lexeme at each position, as `analyzed` finds them."""
+    language = configuration_named(configuration)
+    if (words := plain_words(text)) is not None:
+        return [_lexeme(language, "word", one) for one in words]
+    return [_lexeme(language, *one) for one in tokens_of(text) if one.kind not in _WITHOUT_POSITION]

@@ -1,4 +1,4 @@
-"""Generated scripts have PostgreSQL's answers, with and without each index; and the generator can find faults."""
+"""Generated scripts have PostgreSQL's answers, with and without each index and the fast forms; and faults are found."""
 
 import contextlib
 import json

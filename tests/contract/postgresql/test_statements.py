@@ -102,7 +102,8 @@ def test_a_condition_uses_its_index(sql, peer, condition, value, index):
     text = f"SELECT id, stock FROM item WHERE {condition}"
     plan = str(sql.execute("EXPLAIN " + text, [value]).fetchall())
     assert index in plan
-    assert "TEMP B-TREE" not in plan
+    steps = sql.execute("EXPLAIN QUERY PLAN " + text, [value])
+    assert "TEMP B-TREE" not in str([one for _, parent, _, one in steps if not parent])  # a lookup groups its terms
     assert "SCAN item" not in plan or index == "one_label"
     assert outcome(sql, text, [value]) == outcome(peer, text.replace("?", "%s"), [value])
 

@@ -8,6 +8,8 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.ascii_letters import ascii_call
 from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role, volatility_of
+from quorate.sql.typed.fast.aggregates import fast_aggregate
+from quorate.sql.typed.fast.keys import distinct_argument, window_keys
 from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import (
@@ -341,7 +343,9 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
         over += f" OVER ({_window(call.window, scope)})"
     if name == "count" and len(arguments) <= 1:
-        counted = "".join(f"DISTINCT {one.ordered}" if call.is_distinct else one.stored or one.sql for one in arguments)
+        counted = "".join(
+            distinct_argument(one, scope) if call.is_distinct else one.stored or one.sql for one in arguments
+        )
         return Value(f"count({counted or '*'}){over}", INT8, is_nullable=False)
     if name in ("min", "max"):
         if len(arguments) != 1:
@@ -381,13 +385,16 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         raise sql_error("42809", f"there is no aggregate or window function {name}")
     if call.is_distinct and not order and name.endswith("_agg") and arguments:  # PostgreSQL sorts to find duplicates
         order = f" ORDER BY {arguments[0].ordered} NULLS LAST"
+    if fast := fast_aggregate(call, arguments, order, over, scope):
+        return fast
     return aggregated(name, arguments, is_distinct=call.is_distinct, order=order, over=over)
 
 
 def order_clause(keys: Sequence[nodes.SortKey], scope: Scope) -> str:
     """Return ORDER BY for keys that cannot name the columns of a result."""
     pairs = [(scope.value(key.term), key) for key in keys]
-    return " ORDER BY " * bool(keys) + ", ".join(sort_key(one.ordered, one, key) for one, key in pairs)
+    items = [sort_key(text, one, key) for one, key in pairs for text in window_keys(key.term, one, scope)]
+    return " ORDER BY " * bool(keys) + ", ".join(items)
 
 
 def _window(window: nodes.Window, scope: Scope) -> str:
@@ -397,7 +404,7 @@ def _window(window: nodes.Window, scope: Scope) -> str:
             raise sql_error("42704", f'window "{window.base}" does not exist')
         window = nodes.Window(base.base, base.partition, window.order or base.order, window.frame or base.frame)
     partition = " PARTITION BY " * bool(window.partition) + ", ".join(
-        scope.value(one).ordered for one in window.partition
+        text for one in window.partition for text in window_keys(one, scope.value(one), scope)
     )
     order, frame = (
         order_clause(window.order, scope),

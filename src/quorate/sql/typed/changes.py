@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.fast.casts import fast_assigned
+from quorate.sql.typed.fast.columns import table_source
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.pushdown import push_conditions
@@ -59,7 +61,8 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     prefix, outer = compile_common([*change.common, *copies], outer)
     alias = change.target.alias or table.name
     target = name + f" AS {quoted(alias)}" * bool(change.target.alias)
-    scope, verb = outer.inner(Source.of(table, alias, alias)), f"{change.verb} {change.resolution}".upper().strip()
+    scope = outer.inner(table_source(table, alias, alias, outer.unit))
+    verb = f"{change.verb} {change.resolution}".upper().strip()
     origin, conditions = from_and_where(change, scope)
     if push_conditions(change.origin, change.where, scope):
         scope = outer.inner(scope.sources[0])
@@ -147,7 +150,7 @@ def _stored(terms: Sequence[nodes.Term], columns: Sequence[TypedColumn], scope: 
     texts = []
     for term, column in zip(terms, columns, strict=True):
         if not column.is_generated:
-            texts.append(column.default if term == _DEFAULT else assigned(scope.value(term), column))
+            texts.append(column.default if term == _DEFAULT else fast_assigned(scope.value(term), column))
         if term != _DEFAULT:
             _check_writable(column)
     return texts

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan, compile_change
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.fast.columns import wants_fast_forms
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
@@ -74,6 +75,7 @@ def compile_tree(
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
     unit = Unit(relations, compile_term, compile_query, types, values, tree=tree, is_stored=is_stored)
+    unit.has_fast_forms = not is_stored and len(values) == len(types) and wants_fast_forms(tree, relations, len(values))
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True

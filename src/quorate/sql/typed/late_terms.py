@@ -78,7 +78,8 @@ def late_terms(term: nodes.Term, scope: Scope) -> Iterator[nodes.Term]:
 
 def delayed(value: Value) -> Value:
     """Return a value that makes each condition on it one of the last."""
-    return value.renamed(f"(SELECT {value.sql})")
+    native = value.native and value.native.within("(SELECT {})")
+    return value.renamed(f"(SELECT {value.sql})")._replace(native=native)
 
 
 def _can_wait(term: nodes.Term, scope: Scope) -> bool:

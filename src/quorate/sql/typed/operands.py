@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorate.sql.typed.fast.natives import Native
 from quorate.sql.typed.local_times import local_cast
 from quorate.sql.typed.nodes import SortKey
 from quorate.sql.typed.relations import StoredForm, TypedColumn
@@ -22,6 +23,8 @@ ASCII: Final = "BINARY"
 """The collation "C". SQLite takes it for "binary", which stands for "C.utf8" and knows the case of all letters."""
 BYTEWISE: Final = (ASCII, "binary")
 ASCII_NAMES: Final = ("c", "posix", "ucs_basic")
+EQUALITIES: Final = {"text": "binary", "bpchar": "rtrim"}
+"""The collations of SQLite under which the same values of some types are equal as under their own."""
 _BPCHAR: Final = SqlType("bpchar")
 _IS_INTEGER: Final = re.compile(r"\A[(-]*\d+\)*").fullmatch
 
@@ -49,6 +52,10 @@ class Value(NamedTuple):
     parameter: DeclaredType | None = None
     # Its type in PostgreSQL, if that may differ; see `announced_types`. Its values have the same bytes.
     announced: SqlType | None = None
+    # Only in a statement with fast forms.
+    native: Native | None = None
+    # Whether it is a decimal from a subquery, with the same number of places in all rows.
+    has_fixed_places: bool = False
 
     def note_use(self, target: SqlType, collation: str = "", *, is_varchar: bool = False) -> None:
         """See `DeclaredType.decide`."""
@@ -69,6 +76,20 @@ class Value(NamedTuple):
         if self.is_bytewise_array:
             wanted = _collation_of(self.type)
         return self.sql if folded(wanted) == self.stored_collation else _with_collation(self.sql, wanted)
+
+    @property
+    def is_in_dictionary_order(self) -> bool:
+        """Whether it is text with the default collation."""
+        return self.type.name in EQUALITIES and not self.collation
+
+    @property
+    def equated(self) -> str:
+        """Like `collated`, but cheaper and only for equality. No index has this collation."""
+        if self.is_in_dictionary_order:
+            return _with_collation(self.sql, EQUALITIES[self.type.name])
+        if self.has_fixed_places or (self.native and self.native.has_fixed_places):
+            return _with_collation(self.sql, "binary")
+        return self.collated
 
     @property
     def is_stored_in_order(self) -> bool:
@@ -236,6 +257,8 @@ def comparable(given: Sequence[Value], operator: str) -> list[str]:
     if probe := next((one.form.probe for one in sides if one.form and one.form.probe), ""):
         texts = [one.stored if one.form and one.form.probe == probe else probe.format(one.sql) for one in values]
         wanted = implied = "binary"
+    elif operator in ("=", "<>") and values[0].is_in_dictionary_order and _are_in_no_index(given):
+        wanted = EQUALITIES[name]
     elif name == TEXT.name and operator in ("=", "<>", "is", "is not") and wanted.startswith(("pg_", *BYTEWISE)):
         # In all of these, only the same bytes are equal. So the comparison can have that of the column's indexes.
         own = (one.stored_collation for one in sides if one.stored_collation in ("binary", _collation_of(TEXT)))
@@ -251,6 +274,12 @@ def comparable(given: Sequence[Value], operator: str) -> list[str]:
     if folded(wanted) != implied or any(" COLLATE " in one for one in texts):
         texts[0] = _with_collation(texts[0], wanted)
     return texts
+
+
+def _are_in_no_index(values: Sequence[Value]) -> bool:
+    """Constants alone may be a part of an index's expression."""
+    natives = [one.native for one in values if one.native and not one.native.is_indexed]
+    return len(natives) == len(values) and not all(one.is_constant for one in natives)
 
 
 def _padded(sql: str, length: int) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import has_bounded_numbers, refuse_partial_reading
 from quorate.sql.typed.facts import Mark, Role
+from quorate.sql.typed.fast.clauses import fast_order
 from quorate.sql.typed.operands import Value, unified
 from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope, Unit
 from quorate.sql.typed.selects import compile_outputs, compile_select
@@ -61,7 +62,10 @@ def _in_order(rows: Rows, query: nodes.Query, scope: Scope) -> Rows:
         return rows
     rows = rows._replace(volatility=scope.unit.facts.volatility(query.body)).wrapped()
     outputs = [Output(nodes.Constant(at), one) for at, one in enumerate(rows.columns, 1)]
-    return sorted_rows(rows, [compile_key(one.term, outputs, scope.inner()) for one in query.order], query.order)
+    keys = [compile_key(one.term, outputs, scope.inner()) for one in query.order]
+    if scope.unit.has_fast_forms and query.limit is None and query is scope.unit.tree:
+        keys = fast_order(keys, query, scope, may_use_index=False)
+    return sorted_rows(rows, keys, query.order)
 
 
 def compile_common(
@@ -163,7 +167,9 @@ def _by_column(rows: list[list[Value]], what: str) -> list[list[Value]]:
         raise sql_error("42601", f"each part of {what} must have the same number of columns")
     columns = [unified(column, what) for column in zip(*rows, strict=True)]
     for column in columns:
-        column[0] = column[0]._replace(is_nullable=any(one.is_nullable for one in column))
+        column[0] = column[0]._replace(
+            is_nullable=any(one.is_nullable for one in column), native=None, has_fixed_places=False
+        )
     return list(map(list, zip(*columns, strict=True)))
 
 
@@ -191,7 +197,7 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
     for query in compound.parts:
         parts.append(scope.rows(query))
         if on_first is not None:
-            on_first(parts[0].columns)
+            on_first([one.renamed(one.sql) for one in parts[0].columns])
     types = [one.type.name for one in _by_column([one.columns for one in parts], operator)[0]]
     if on_first is not None and types != [unified([one], operator)[0].type.name for one in parts[0].columns]:
         on_first(_by_column([one.columns for one in parts], operator)[0])
@@ -212,7 +218,7 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
         first = first.wrapped() if start else first
         after = first.after + "".join(f" {operator} {one.text()}" for one in others[start : start + _PART_COUNT_MAX])
         first = Rows(first.columns, first.before, after, is_plain=False, is_part=False)
-    return first
+    return first._replace(is_equated=scope.unit.has_fast_forms and operator != "UNION ALL")
 
 
 def _from_all_rows(operator: str, parts: list[Rows]) -> Rows:

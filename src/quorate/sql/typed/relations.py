@@ -41,6 +41,8 @@ class TypedColumn(NamedTuple):
     is_varchar: bool = False
     # For a column of a result; see `Value`.
     announced: SqlType | None = None
+    # Whether a check of its table keeps the values of other types out.
+    is_typed: bool = False
 
 
 class TermIndex(NamedTuple):
@@ -61,6 +63,16 @@ class StoredKey(NamedTuple):
     collation: str
     # Whether it is text from a document, whose numbers and objects the index may have in another spelling.
     respells_json: bool = False
+
+
+class IndexOutline(NamedTuple):
+    """What an index or a key can serve."""
+
+    # The folded column of each part, or the empty text for an expression.
+    columns: tuple[str, ...]
+    is_unique: bool
+    # The sources of its expressions and of its condition.
+    expressions: tuple[str, ...] = ()
 
 
 class Relation(NamedTuple):
@@ -91,6 +103,7 @@ class Relation(NamedTuple):
     # The folded columns of each primary key or unique constraint.
     unique_keys: tuple[frozenset[str], ...] = ()
     stored_keys: tuple[StoredKey, ...] = ()
+    indexes: tuple[IndexOutline, ...] = ()
     # See `computed_columns`.
     computed_in_indexes: frozenset[str] = frozenset()
     # The statement that SQLite has stored for it.

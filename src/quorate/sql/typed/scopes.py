@@ -50,10 +50,12 @@ class Rows(NamedTuple):
     # Whether a subquery in it already has the locking clause of the query.
     is_locked: bool = False
     volatility: Role = Role.NONE
+    # Whether DISTINCT or UNION compares its columns as `Value.equated`.
+    is_equated: bool = False
 
     def text(self, items: Sequence[str] = (), names: Sequence[str] = ()) -> str:
         """Return the query, by default with its own columns."""
-        shown = enumerate(items or [one.collated for one in self.columns])
+        shown = enumerate(items or [one.equated if self.is_equated else one.collated for one in self.columns])
         return (
             self.before
             + ", ".join(f"{one} AS {quoted(names[at]) if names else f'_{at}'}" for at, one in shown)
@@ -120,6 +122,9 @@ class Unit:
     is_stored: bool = False
     allows_subqueries: bool = True
     has_locking_clause: bool = False
+    # See the package `fast`.
+    has_fast_forms: bool = False
+    sum_numbers: Iterator[int] = field(default_factory=count)
     # The query of each subquery or expanded view in FROM, and the columns of each SELECT, by the ids of their nodes.
     subqueries: dict[int, nodes.Query] = field(default_factory=dict)
     outputs: dict[int, list[Output]] = field(default_factory=dict)
@@ -202,6 +207,8 @@ class Scope:
     # Whether the volatile subqueries in its FROM are computed whole and kept, and not row by row as they are read.
     keeps_subqueries: bool = True
     is_joined: bool = False
+    # Whether it is that of the condition of an outer join.
+    is_outer_join: bool = False
     # See `row_columns`.
     row_column: str = ""
     uses_row_column: bool = False

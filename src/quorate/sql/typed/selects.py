@@ -4,6 +4,8 @@ from contextlib import closing
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.fast.clauses import fast_group, fast_order, merges_by_index
+from quorate.sql.typed.fast.subqueries import with_own_index
 from quorate.sql.typed.grouping import check_distinct, check_distinct_on, check_grouped
 from quorate.sql.typed.late_terms import IMMOVABLE, delayed, late_terms
 from quorate.sql.typed.operands import Value
@@ -42,6 +44,8 @@ def compile_select(select: nodes.Select, query: nodes.Query, outer: Scope) -> Ro
     outer.unit.partitions[id(select)] = clauses.partitions()
     has_one_row = not (select.origin or select.group) or (clauses.is_grouped and not select.group)
     has_one_row = has_one_row and not clauses.scope.sets
+    if outer.unit.has_fast_forms:
+        clauses.use_fast_forms()
     rows = clauses.in_stages() if clauses.needs_stages() else clauses.at_once()
     return rows._replace(has_one_row=has_one_row and not select.distinct_on)
 
@@ -80,6 +84,7 @@ class _Clauses:
         self.having = self._having("HAVING")
         self.order = [compile_key(one.term, self.outputs, scope) for one in query.order]
         self.distinct = [compile_key(one, self.outputs, scope) for one in select.distinct_on]
+        self.is_equated = False
         if scope.uses_row_column:
             self.origin = f"(SELECT 1 AS _0) AS {ONLY_ROW}"
         self.is_grouped = bool(self.group or self.having or scope.has_aggregate)
@@ -136,6 +141,18 @@ class _Clauses:
         if self.is_grouped:
             check_grouped(self.after_grouping, _terms(self.group), self.scope)
 
+    def use_fast_forms(self) -> None:
+        """Choose the cheapest way to find, merge and sort the rows."""
+        scope = self.scope
+        self.origin = with_own_index(self.origin, self.query, scope)
+        if self.group and not merges_by_index(_terms(self.group), self.order, self.query, scope):
+            self.group = fast_group(self.group)
+        if self.select.is_distinct and not merges_by_index(_terms(self.outputs), self.order, self.query, scope):
+            self.is_equated = True
+            self.order = [one._replace(position=0) for one in self.order]  # a position has the collation of its column
+        may_use_index = not (self.group and all(one.fast for one in self.group))
+        self.order = fast_order(self.order, self.query, scope, may_use_index=may_use_index)
+
     # -- in one SELECT --------
 
     def at_once(self) -> Rows:
@@ -159,7 +176,7 @@ class _Clauses:
 
     def _distinct(self, rows: Rows) -> Rows:
         if self.select.is_distinct:
-            return rows._replace(before="SELECT DISTINCT ", is_plain=False)
+            return rows._replace(before="SELECT DISTINCT ", is_plain=False, is_equated=self.is_equated)
         return rows
 
     def _sorted(self, rows: Rows, order: list[QueryKey], distinct: list[QueryKey]) -> Rows:
@@ -268,7 +285,7 @@ class _Clauses:
 
 
 def _group_by(keys: list[QueryKey]) -> str:
-    return " GROUP BY " + ", ".join(one.text for one in keys) if keys else ""
+    return " GROUP BY " + ", ".join(text for one in keys for text in one.texts) if keys else ""
 
 
 def _as_one_group(rows: Rows) -> Rows:

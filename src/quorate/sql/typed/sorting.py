@@ -1,5 +1,6 @@
 """Compiles the keys of ORDER BY, GROUP BY and DISTINCT ON."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
@@ -17,11 +18,15 @@ class QueryKey(NamedTuple):
     term: nodes.Term
     value: Value
     position: int = 0
+    # Keys that stand for it, and that SQLite compares by itself.
+    fast: Sequence[str] = ()
 
     @property
-    def text(self) -> str:
-        """Its text in ORDER BY or GROUP BY."""
-        return str(self.position) if self.position and not self.value.is_stored_in_order else self.value.ordered
+    def texts(self) -> Sequence[str]:
+        """Its items in ORDER BY or GROUP BY."""
+        if self.fast:
+            return self.fast
+        return [str(self.position) if self.position and not self.value.is_stored_in_order else self.value.ordered]
 
 
 def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefers_input: bool = False) -> QueryKey:
@@ -59,7 +64,9 @@ def sorted_rows(rows: Rows, keys: list[QueryKey], order: list[nodes.SortKey]) ->
     """Add ORDER BY."""
     if not keys:
         return rows
-    items = ", ".join(sort_key(one.text, one.value, how) for one, how in zip(keys, order, strict=True))
+    items = ", ".join(
+        sort_key(text, one.value, how) for one, how in zip(keys, order, strict=True) for text in one.texts
+    )
     is_plain = rows.is_plain and not any(one.position for one in keys)
     return rows._replace(after=f"{rows.after} ORDER BY {items}", is_plain=is_plain)
 

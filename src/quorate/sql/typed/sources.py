@@ -5,6 +5,7 @@ import sqlite3
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
+from quorate.sql.typed.fast.columns import passed_on, table_source
 from quorate.sql.typed.late_terms import may_have_late_terms
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
@@ -112,7 +113,7 @@ def _derived(text: str, columns: list[Value], name: str, scope: Scope, *, is_hid
     # All subqueries number their columns alike, so this one would hide those of an outer one with its name.
     if not name or is_hidden or _namesakes(name, scope):
         alias = scope.unit.new_alias()
-    shown = [unified([one], "a subquery")[0].renamed(f"{quoted(alias)}._{at}") for at, one in enumerate(columns)]
+    shown = [passed_on(unified([one], "a subquery")[0], f"{quoted(alias)}._{at}") for at, one in enumerate(columns)]
     return f"{text} AS {quoted(alias)}", Source(name or alias, shown, qualifier=alias)
 
 
@@ -143,7 +144,7 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
         qualifier = scope.unit.new_alias()
     if item.alias or item.schema or qualifier != alias:
         text += f" AS {quoted(qualifier)}"
-    return f"{text} {item.hint}".rstrip(), Source.of(relation, alias, qualifier)
+    return f"{text} {item.hint}".rstrip(), table_source(relation, alias, qualifier, scope.unit)
 
 
 def _require_populated(relations: list[Relation]) -> None:
@@ -212,7 +213,8 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     all_nodes = list(nodes_of_view(view, unit.relations))
     follows_session = any(depends_on_session(one, unit) for one in below)
     needs_source = follows_session or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
-    if not needs_source and not (may_have_late_terms(all_nodes) and is_as_stored(view, unit)):
+    gains = unit.has_fast_forms or may_have_late_terms(all_nodes)
+    if not needs_source and not (gains and is_as_stored(view, unit)):
         return None
     rows = _view_rows(item, view, scope)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
@@ -286,6 +288,7 @@ def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
     if join.condition:
         sides = Scope(scope.unit, scope.outer, scope.sources[start:], outer_qualifiers=scope.outer_qualifiers)
         sides.namespaces = [left, right]
+        sides.is_outer_join = join.kind != "inner"
         conditions.append(compile_filter(join.condition, sides))
     for source in {"left": scope.sources[middle:], "right": scope.sources[start:middle]}.get(join.kind, ()):
         source.join_conditions += [join.condition] if join.condition else scope.using[id(join)]

@@ -20,6 +20,8 @@ _OPERATORS: Final = {
     "hstore": {"@>": "<@", "?": "", "?|": "", "?&": ""},
     "jsonb": {"@>": "<@", "?": "", "?|": "", "?&": ""},
 }
+_WITHIN: Final = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
+_SAMPLE_COUNT: Final = 200
 
 
 def with_term_index(condition: Value, scope: Scope) -> str:
@@ -78,11 +80,35 @@ def _lookup(condition: Value, index: TermIndex, source: Source, scope: Scope) ->
                 arguments = [literal(index.kind), literal(operator), query.sql]
                 if operator in TRIGRAM_TESTS and not scope.unit.is_stored:
                     arguments.append(threshold_of(operator))
-                ranges = f"json_each(pg_term_ranges({', '.join(arguments)}))"
-                within = "term BETWEEN quorate_range.value ->> 0 AND quorate_range.value ->> 1"
-                rows = f'SELECT "row" FROM {ranges} AS quorate_range CROSS JOIN {quoted(index.table)} ON {within}'
+                rows_with = _rows_with_one_need if scope.unit.is_stored else _rows_with_all_needs
+                rows = rows_with(", ".join(arguments), quoted(index.table))
                 if source.is_optional and not indexed.stored:
                     # An expression such as coalesce() may have a value for the row that an outer join adds.
                     return f"({prefix}_rowid_ IN ({rows}) OR {prefix}_rowid_ IS NULL)"
                 return f"{prefix}_rowid_ IN ({rows})"
     return ""
+
+
+def _rows_with_one_need(search: str, table: str) -> str:
+    return f'SELECT "row" FROM json_each(pg_term_ranges({search})) AS quorate_range CROSS JOIN {table} ON {_WITHIN}'
+
+
+def _rows_with_all_needs(search: str, table: str) -> str:
+    """See `pg_term_search`. A term counts as rare if the ids of its first rows are far apart, or if it has few."""
+    read, choices, count, probes = (
+        f"pg_term_search('{one}', {search})" for one in ("read", "choices", "count", "probes")
+    )
+    sample = f'SELECT "row" FROM {table} WHERE term = quorate_range.value ->> 0 LIMIT 1'
+    span = f"({sample} OFFSET {_SAMPLE_COUNT}) - ({sample})"
+    density = f"SELECT total(1.0 / ({span})) FROM json_each(quorate_choice.value) AS quorate_range"
+    rarest = f"SELECT value FROM json_each({choices}) AS quorate_choice ORDER BY ({density}) LIMIT 1"
+    found_count = (
+        f"SELECT count(*) FROM json_each(quorate_probe.value, '$[1]') AS quorate_term CROSS JOIN {table}"
+        ' ON term = quorate_term.value AND "row" = quorate_entry."row"'
+    )
+    unmet = f"SELECT 1 FROM json_each({probes}) AS quorate_probe WHERE ({found_count}) < quorate_probe.value ->> 0"
+    return (
+        f"""SELECT "row" FROM json_each(json_insert({read}, '$[#]', json(({rarest})))) AS quorate_need"""
+        f" CROSS JOIN json_each(quorate_need.value) AS quorate_range CROSS JOIN {table} AS quorate_entry ON {_WITHIN}"
+        f' GROUP BY "row" HAVING count(DISTINCT quorate_need.key) = {count} + 0 AND NOT EXISTS ({unmet})'
+    )

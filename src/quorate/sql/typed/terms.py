@@ -9,6 +9,9 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.fast.conditions import day_ranges, shared_equalities, with_constants_once
+from quorate.sql.typed.fast.subqueries import exists_as_membership
+from quorate.sql.typed.fast.terms import with_fast_form
 from quorate.sql.typed.key_lookups import key_lookups
 from quorate.sql.typed.late_terms import delayed, late_terms
 from quorate.sql.typed.nodes import Operation, Term
@@ -42,7 +45,7 @@ def compile_term(term: Term, scope: Scope) -> Value:
     value = compiler(term, scope)
     if facts.has_volatile and scope.unit.allows_subqueries and (operands := unsafe_operands(term, scope)):
         return with_operands_first(term, operands, scope, lambda: compiler(term, scope))
-    return value
+    return with_fast_form(term, value, scope) if scope.unit.has_fast_forms else value
 
 
 def compile_filter(term: Term, scope: Scope) -> str:
@@ -94,11 +97,12 @@ def names_one_row(term: Term, scope: Scope) -> bool:
 
 def _indexed_filter(term: Term, scope: Scope) -> str:
     if isinstance(term, Operation) and term.name in ("and", "or"):
-        return _chained(term.name, [_indexed_filter(one, scope) for one in _merged(term, scope)])
-    condition = _truth(term, scope)
+        text = _chained(term.name, [_indexed_filter(one, scope) for one in _merged(term, scope)])
+        return _chained("and", [*shared_equalities(term, scope), text])
+    condition = with_constants_once(term, _truth(term, scope), scope)
     if scope.unit.facts.has(term, Role.VOLATILE):  # a lookup repeats its operands
         return condition.sql
-    return _chained("and", [*key_lookups(term, scope), with_term_index(condition, scope)])
+    return _chained("and", [*key_lookups(term, scope), *day_ranges(term, scope), with_term_index(condition, scope)])
 
 
 def row_count(term: Term | None, default: int, scope: Scope) -> str:
@@ -255,6 +259,8 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
 def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
     rows = scope.rows(term.query)
     if term.use == "exists":
+        if membership := exists_as_membership(term.query, scope):
+            return membership
         if rows.volatility:
             first = scope.rows(_for_existence(term.query, scope)).wrapped()
             rows = first._replace(after=first.after + " LIMIT 1", volatility=rows.volatility).kept(scope.unit)

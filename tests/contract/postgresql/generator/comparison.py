@@ -7,9 +7,18 @@ from typing import NamedTuple
 
 from tests.contract.postgresql.generator.fragments import shrunk_fragment
 from tests.contract.postgresql.generator.scripts import Role, Step
-from tests.contract.postgresql.generator.systems import NOT_SUPPORTED, Answer, Quorate, all_steps, bound, run
+from tests.contract.postgresql.generator.systems import (
+    NOT_SUPPORTED,
+    Answer,
+    ExactQuorate,
+    Quorate,
+    all_steps,
+    bound,
+    run,
+)
 
 POSTGRESQL = "PostgreSQL"
+EXACT = "Quorate without fast forms"
 FEWER_INDEXES = "Quorate with fewer indexes"
 
 
@@ -111,11 +120,19 @@ def _against_fewer_indexes(script, found):
     return None
 
 
+def _against_exact_forms(script, found):
+    return first_difference(script, EXACT, run(ExactQuorate(), script, {}), found)
+
+
 def compare(postgresql, script, tally):
     """Return a difference, or None. PostgreSQL does not get the statements that Quorate refuses."""
     found = run(Quorate(), script, {})
     tally.add(script, found)
-    return _against_fewer_indexes(script, found) or _against_postgresql(postgresql, script, found)
+    return (
+        _against_exact_forms(script, found)
+        or _against_fewer_indexes(script, found)
+        or _against_postgresql(postgresql, script, found)
+    )
 
 
 def _texts(script):
@@ -139,6 +156,8 @@ class _Shrinker:
         found = run(Quorate(), script, {})
         if self.best.reference == POSTGRESQL:
             difference = _against_postgresql(self._postgresql, script, found)
+        elif self.best.reference == EXACT:
+            difference = _against_exact_forms(script, found)
         else:
             difference = _against_fewer_indexes(script, found)
         if difference is None or difference.symptom != self.best.symptom:

@@ -5,13 +5,14 @@ import sqlite3
 from datetime import UTC, datetime
 from decimal import Context, Decimal
 from typing import NamedTuple
+from unittest.mock import patch
 
 import psycopg
 from psycopg.types.json import set_json_loads
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed import syntax
+from quorate.sql.typed import compiler, syntax
 from tests.contract.postgresql.generator.fragments import is_ordered, text_of
 from tests.contract.postgresql.generator.scripts import Role, Step
 
@@ -107,6 +108,9 @@ class PostgreSQL:
 
 
 class Quorate:
+    def compiling(self):
+        return contextlib.nullcontext()
+
     @contextlib.contextmanager
     def empty_database(self):
         options = {"dialect": "postgresql", "autocommit": True}
@@ -121,11 +125,18 @@ class Quorate:
     def ask(self, connection, step):
         text, values = bound(step)
         try:
-            return _answer(connection.execute(_Text(text), values), step)
+            with self.compiling():
+                return _answer(connection.execute(_Text(text), values), step)
         except sqlite3.Error as error:
             return Answer(sqlstate=getattr(error, "sqlstate", None) or "none", message=str(error))
         except Exception as error:  # a crash is a difference too, and is shrunk like the others
             return Answer(sqlstate="crash", message=repr(error))
+
+
+class ExactQuorate(Quorate):
+    def compiling(self):
+        """Turn the fast forms off. An earlier release has none."""
+        return patch.object(compiler, "wants_fast_forms", lambda *_: False, create=True)
 
 
 def all_steps(transaction):

@@ -11,7 +11,7 @@ import apsw
 from msgspec.structs import replace
 
 from quorate.sql.typed.late_terms import computed_columns
-from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.relations import IndexOutline, Relation
 from quorate.sql.typed.routines.model import StoredRoutines
 from quorate.sql.typed.schema.columns import old_type, relation_of
 from quorate.sql.typed.schema.index_texts import (
@@ -159,6 +159,7 @@ class Catalog:
                 exclusions=tuple(
                     one.name for one in table.constraints if one.kind == "exclude" and not one.is_deferrable
                 ),
+                indexes=tuple(_outlines(table)),
                 computed_in_indexes=computed_columns(
                     text
                     for one in table.all_indexes
@@ -227,6 +228,15 @@ class Catalog:
     @cached_property
     def _definitions(self) -> tuple[str, ...]:
         return tuple(one.sql for one in self.entries if one.kind in ("table", "view"))
+
+
+def _outlines(table: TableDefinition) -> Iterator[IndexOutline]:
+    for key in table.constraints:
+        if key.kind in ("primary key", "unique") and key.index is None:
+            yield IndexOutline(tuple(map(folded, key.columns)), is_unique=True)
+    for index in table.all_indexes:
+        expressions = filter(None, (index.condition, *(one.expression for one in index.parts)))
+        yield IndexOutline(tuple(folded(one.column) for one in index.parts), index.is_unique, tuple(expressions))
 
 
 def _constraint_of(index: IndexDefinition) -> ConstraintDefinition:

@@ -172,6 +172,7 @@ def typed_column(column: ColumnDefinition) -> TypedColumn:
         stored.collation,
         column.is_nullable,
         (column.default and stored.default) or "NULL",
+        is_typed=column.is_typed,
         is_generated=bool(column.generated),
         has_old_default=bool(stored.default and not column.default),
         identity=column.identity * (column.is_typed and not column.is_nullable),

@@ -1,0 +1,85 @@
+"""Sums and averages of decimals and large integers, and the aggregates that collect values.
+
+SQLite's `sum` fails if it exceeds 64 bits. So the high and the low half of the units have a sum each, which is enough
+for two billion rows. A row with a doubt adds whatever its units are, and a correction makes up for that.
+
+Where the rows have no units with one scale, SQLite lists their texts, and one call adds them.
+"""
+
+from typing import Final
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.fast.arrays import PLAIN_ELEMENTS
+from quorate.sql.typed.fast.casts import converted
+from quorate.sql.typed.fast.decimals import of_units, units_of
+from quorate.sql.typed.fast.natives import Native, Units, unless
+from quorate.sql.typed.operands import INTEGERS, Value
+from quorate.sql.typed.scopes import MARK, Scope
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
+from quorate.sqlvalues import TEXT, SqlType, shortcuts
+
+_NUMERIC: Final = SqlType("numeric")
+_TYPES: Final = {"sum": ("int8", "numeric"), "avg": (*INTEGERS, "numeric")}
+# SQLite takes 2,000 aggregates in a query.
+_SPLIT_COUNT_MAX: Final = 100
+
+
+def fast_aggregate(
+    call: nodes.FunctionCall, arguments: list[Value], order: str, over: str, scope: Scope
+) -> Value | None:
+    """Return the fast form of an aggregate, if it has one. `over` has its FILTER and its window."""
+    unit = scope.unit
+    if not unit.has_fast_forms or unit.facts.has([call, scope.windows], Role.VOLATILE | Role.FOREIGN):
+        return None
+    if call.is_distinct or any(one.collation for one in arguments):
+        return None
+    name = folded(call.name)
+    texts = ", ".join(one.sql for one in arguments) + order
+    match name, [one.type.name for one in arguments]:
+        case "string_agg", ["text", "text" | "unknown"] if call.window is None:
+            return Value(f"group_concat({texts}){over}", TEXT)
+        case "array_agg", [kind] if kind in PLAIN_ELEMENTS and call.window is None and arguments[0].native:
+            # The empty text removes the mark by which SQLite's functions would embed it as a document.
+            return Value(f"nullif(json_group_array({texts}){over} || '', '[]')", SqlType(kind).array)
+        case _, [kind] if kind in _TYPES.get(name, ()) and not order:
+            return _sum(call, name, converted(arguments[0], _NUMERIC), over, scope)
+    return None
+
+
+def _sum(call: nodes.FunctionCall, name: str, number: Value, over: str, scope: Scope) -> Value | None:
+    has_subquery = any(isinstance(one, nodes.Subquery) for one in walk(call))
+    # SQLite computes equal aggregates once. But no two parameters are equal to it.
+    has_parameter = MARK in number.sql + over
+    has_units = number.native and (number.native.units or number.stored)
+    if number.native and has_units and not has_subquery and next(scope.unit.sum_numbers) < _SPLIT_COUNT_MAX:
+        units = units_of(number.native, number.type)
+        is_simple = not (units.all_doubts or has_parameter)
+        if units.places == str(units.scale) and (call.window is None or is_simple):
+            total = _in_halves(units, number.native.exact, over)
+            if name == "avg":
+                counted = unless(units.doubts, units.sql, number.native.exact)
+                return Value(f"pg_numeric_divide({total.exact}, count({counted}){over} || '')", _NUMERIC)
+            if has_parameter:
+                return Value(total.exact, _NUMERIC)
+            return Value(total.guarded, _NUMERIC, native=total)
+    if call.window is None:
+        return Value(f"pg_{name}_of_list(group_concat({number.sql}){over})", _NUMERIC)
+    return None
+
+
+def _in_halves(units: Units, exact: str, over: str) -> Native:
+    bit_count = shortcuts.LOW_BIT_COUNT
+    high = f"sum({units.sql} >> {bit_count}){over}"
+    low = f"sum({units.sql} & {2**bit_count - 1}){over}"
+    total = Units(f"({high} * {2**bit_count} + {low})", units.scale, units.places, 2**96)
+    arguments = f"{high}, {low}, {units.scale}"
+    if units.all_doubts:
+        correction = f"pg_correction({exact}, coalesce({units.sql} | 0, 0), {units.scale})"
+        corrections = f"group_concat(iif({' OR '.join(units.all_doubts)}, {correction})){over}"
+        total = total._replace(doubts=(f"{corrections} NOTNULL",))
+        arguments += f", {corrections}"
+    native = of_units(total)
+    assert native is not None, "the rows have this scale"
+    return native._replace(exact=f"pg_sum_of_halves({arguments})", is_column=True)
