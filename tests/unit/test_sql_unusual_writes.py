@@ -100,3 +100,23 @@ def test_vacuum_divides_a_script_into_transactions(connect):
     with pytest.raises(sqlite3.IntegrityError):
         sql.execute(script.format(5, 6))
     assert [one for (one,) in sql.execute("SELECT id FROM parents ORDER BY id")] == [1, 2, 3, 4, 5, 9]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "{}; ALTER TABLE children RENAME TO kids",
+        "ALTER TABLE parents RENAME TO folks; {}",
+        "{}; ALTER TABLE children RENAME up TO parent",
+        "{}; ALTER TABLE parents RENAME id TO number",
+        "{}; ALTER TABLE children RENAME TO kids; CREATE TABLE children (x)",
+        "{}; ALTER TABLE children RENAME TO x; ALTER TABLE parents RENAME TO children; ALTER TABLE x RENAME TO parents",
+    ],
+)
+def test_without_a_level_a_rename_neither_hides_a_new_orphan_nor_fails_for_an_old_one(connect, script):
+    sql = connect()
+    sql.execute("PRAGMA foreign_keys = ON")
+    with pytest.raises(sqlite3.IntegrityError):
+        sql.executescript(f"BEGIN; {script.format(SWAP)}; COMMIT")
+    assert sql.execute("SELECT up FROM children ORDER BY id").fetchall() == [(1,), (404,)]
+    sql.executescript(f"BEGIN; {script.format('INSERT INTO children VALUES (3, 2)')}; COMMIT")

@@ -4,44 +4,44 @@ SQLite alone runs the statements of such a connection, and its count of violatio
 So the commit looks at the changed rows. SQLite allows no query at that time, so a second engine reads the new pages.
 """
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from operator import attrgetter
 
 import apsw
 
 from quorate.sql.concurrent.orphans import orphans_query
+from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.watched_changes import WatchedChanges
 from quorate.sql.databases.errors import broken_foreign_key
 from quorate.sql.databases.file import DatabaseFile
-from quorate.sql.databases.vfs import open_engine
 from quorate.sql.typed.schema.stored import read_table
-from quorate.sqlcore import SCHEMA_COOKIE, Changes, Schema, View, broken_reference
-
-
-class _ViewFile(DatabaseFile):
-    """Shows `view`, and leaves the locks of the session to the file that is committing."""
-
-    def xLock(self, level: int) -> None:  # noqa: N802
-        self._show(self.view)
-
-    def xUnlock(self, level: int) -> None:  # noqa: N802
-        pass
-
-
-@contextmanager
-def _reading(committing: DatabaseFile, view: View) -> Iterator[tuple[apsw.Connection, Schema]]:
-    file = _ViewFile(committing.session)
-    file.view = view
-    try:
-        with closing(open_engine(file, 16)) as engine:
-            yield engine, Schema(engine)
-    except apsw.Error as error:
-        raise file.failure or error from None
+from quorate.sqlcore import SCHEMA_COOKIE, Changes, ForeignKey, Schema, View, broken_reference, folded
 
 
 def _allows_orphans(schema: Schema) -> bool:
     tables = (read_table(one.sql)[0] for name, one in schema.entries.items() if schema.stored_table(name))
     return any(one.parent and not one.is_valid for table in tables for one in table.constraints)
+
+
+def _all_keys(engine: apsw.Connection, schema: Schema) -> list[ForeignKey]:
+    names = filter(None, map(schema.stored_table, schema.entries))
+    return [key for name in names for key in schema.table(engine, name).references]
+
+
+def _earlier_key(
+    key: ForeignKey, schema: Schema, earlier: apsw.Connection, earlier_schema: Schema
+) -> ForeignKey | None:
+    """Return what a key was before the transaction. A renamed table keeps its root page, and a column its place."""
+    by_root = {one.root_page: earlier_schema.stored_table(name) for name, one in earlier_schema.entries.items()}
+    # With auto_vacuum, DROP moves the root page of another table.
+    for name in (by_root.get(schema.entries[folded(key.child)].root_page), earlier_schema.stored_table(key.child)):
+        if name is None:
+            continue
+        for trait in (attrgetter("name"), attrgetter("place")):
+            for old in earlier_schema.table(earlier, name).references:
+                parents = (by_root.get(schema.entries[folded(key.parent)].root_page), key.parent)
+                if old.parent in parents and [*map(trait, old.child_columns)] == [*map(trait, key.child_columns)]:
+                    return old
+    return None
 
 
 class CommitOrphans:
@@ -69,19 +69,31 @@ class CommitOrphans:
         if not watch.change_count or view.head.schema == self._valid_schema:
             return
         is_altered = changes.header[SCHEMA_COOKIE] != view.top.header[SCHEMA_COOKIE]
-        with _reading(file, View(view.head, (changes, *view.layers))) as (engine, schema):
-            if not _allows_orphans(schema):
-                if not is_altered:
-                    self._valid_schema = view.head.schema
+        with side_view(file.session, View(view.head, (changes, *view.layers))) as engine:
+            schema = Schema(engine)
+            if is_altered:  # the watched changes may have names that no longer exist, or now mean another table
+                keys = _all_keys(engine, schema)
+            elif not _allows_orphans(schema):
+                self._valid_schema = view.head.schema
                 return
-            rows = [one for one in watch.changes if schema.stored_table(one.table) == one.table]
-            if not (is_altered or watch.unlisted or broken_reference(engine, schema, rows)):
-                return
-            with _reading(file, view) as (earlier, earlier_schema):
-                for key in watch.keys(engine, schema):
-                    query = orphans_query(engine, schema, key)
-                    # A table that was renamed has no earlier rows to compare with.
-                    if key in watch.keys(earlier, earlier_schema):
-                        old = earlier.execute(orphans_query(earlier, earlier_schema, key)).fetchall()
-                        if set(engine.execute(query)).difference(old):
-                            raise broken_foreign_key(key)
+            else:
+                rows = [one for one in watch.changes if schema.stored_table(one.table) == one.table]
+                if not (watch.unlisted or broken_reference(engine, schema, rows)):
+                    return
+                keys = watch.keys(engine, schema)
+            with side_view(file.session, view) as earlier:
+                _refuse_new_orphans(keys, engine, schema, earlier)
+
+
+def _refuse_new_orphans(
+    keys: list[ForeignKey], engine: apsw.Connection, schema: Schema, earlier: apsw.Connection
+) -> None:
+    earlier_schema = Schema(earlier)
+    if not _allows_orphans(earlier_schema):  # then SQLite's count is right
+        return
+    for key in keys:
+        orphans = set(engine.execute(orphans_query(engine, schema, key)))
+        if orphans and (old := _earlier_key(key, schema, earlier, earlier_schema)):
+            orphans.difference_update(earlier.execute(orphans_query(earlier, earlier_schema, old)))
+        if orphans:
+            raise broken_foreign_key(key)
