@@ -14,7 +14,7 @@ import quorate.sql
 import quorate.sync
 from quorate.client import add_command
 from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
-from quorate.sql.concurrent import commits, lines, presence, workspace
+from quorate.sql.concurrent import commits, lines, presence, spooled
 from quorate.sqlcore import messages
 
 SCHEMA = """
@@ -276,7 +276,7 @@ def test_a_large_transaction_needs_few_requests_and_commits_beside_others(site, 
     ],
 )
 def test_unusual_tables_and_values_commit(site, monkeypatch, schema, write):
-    monkeypatch.setattr(workspace, "LOG_BYTES_MAX", 100_000)
+    monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 100_000)
     one = site.open()
     for sql in (one, site.plain):
         sql.create_function("own", 1, len, deterministic=True)

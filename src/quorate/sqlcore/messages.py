@@ -21,6 +21,10 @@ COMMIT: Final = "\2commit"
 """Shared by the commits that the node makes. A client that writes the pages itself has it alone."""
 BRANCH: Final = "\2branch"
 """Held by the transaction that replays the commits of the others; see `sql/concurrent/branches.py`."""
+FOLLOW: Final = "\2follow"
+"""Shared by long transactions, which replay the commits of the others too; see `sql/concurrent/following.py`."""
+PACK: Final = "\2pack"
+"""Before a number: the key of a pack, whose locks last while it is shared. See `server/sql/packed_locks.py`."""
 REFERENCES: Final = "\1"
 """After the name of a table: the group of the values in it that children refer to."""
 REMOVALS: Final = "\3"
@@ -50,6 +54,11 @@ Keys: TypeAlias = dict[str, int]
 def row_key(table: str, identity: object) -> str:
     """Return the key of a row."""
     return f"{table}\0\0{identity}"
+
+
+def pack_key(number: int) -> str:
+    """Return the key of a pack."""
+    return f"{PACK}{number}"
 
 
 def group_of(key: str) -> str:
@@ -144,6 +153,10 @@ class LockRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
     released: Keys = {}
     # If it asks again for locks that were lost: the last sequence at which it is known to have had them.
     held_at: int | None = None
+    # The number of the pack that is to get its keys and ids, except for the groups; 0 for none.
+    pack: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
+    # With NOWAIT: it only asks which keys are busy. An earlier coordinator grants them if none is.
+    is_question: bool = False
 
     @property
     def is_from_heartbeat(self) -> bool:
@@ -175,6 +188,13 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     advises_turn: bool = False
     # After a commit with attached commands: their replies, unless they were lost.
     replies: list[Any] | None = None
+    # Whether it has done what `LockRequest.pack` asks. An earlier or a crowded coordinator grants ordinary locks.
+    is_packed: bool = False
+
+    @property
+    def id_keys(self) -> Keys:
+        """The locks that come with `ids`."""
+        return {row_key(table, one): WRITE for table, ids in self.ids.items() for one in ids}
 
 
 class End(msgspec.Struct, array_like=True, tag=2, gc=False):

@@ -16,6 +16,7 @@ from quorate.sqlcore.tokens import quoted
 
 Values: TypeAlias = tuple[Any, ...]
 _STATEMENT_COUNT_MAX: Final = 256
+_CHECKED_COUNT_MAX: Final = 50_000
 
 
 class RowChange(msgspec.Struct, array_like=True, gc=False):
@@ -157,6 +158,8 @@ def broken_reference(
             continue
         for key, values in (*added_references(table, change), *removed_parents(table, change)):
             if is_due(key) and (key, values) not in checked:
+                if len(checked) >= _CHECKED_COUNT_MAX:
+                    checked.clear()
                 checked.add((key, values))
                 if has_orphan(engine, table, key, values):
                     return key

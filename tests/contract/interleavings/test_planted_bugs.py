@@ -11,6 +11,7 @@ from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.upserts import rewrite_upsert
+from quorate.sql.concurrent.visits import check_actions
 from quorate.sql.concurrent.writes import LockingStatement
 from tests.contract.interleavings import unchanged_rows
 from tests.contract.interleavings.scenarios import TOPICS, generate
@@ -37,11 +38,11 @@ RARE_BUGS = [
     (StatementRun.remaining_rows, "if read_row", "if True or read_row", "a row that was deleted"),
     (LockTable.release, "self._wake(*keys)", "[*map(self._wake, keys)]", "a waiter does not overtake"),
     (Coordinator._advance, "if is_doubtful", "if False", "a statement does not wait for"),
-    (LockingStatement._try_run, "self._release_unwanted(wanted)", "pass", "a statement does not wait with"),
+    (LockingStatement._maybe_lock_small, "self._release_unwanted(wanted)", "pass", "a statement does not wait with"),
     (StatementRun.obstacles, "dict(self.refused_rows)", "{}", "an update waits"),
     (Coordinator._maybe_take_row, "self.locks.release", "slice", "a waiter for a parent"),
     (Planner._new_plan, " and plan.targets[0].row_mode", "", "FOR KEY SHARE"),
-    (LockingStatement._check_actions, "if has_action", "if False", "a cascade"),
+    (check_actions, "if has_action", "if False", "a cascade"),
     (LockingStatement._try_run, "may_lose_locks or", "", "what was read"),
     (RowTransaction.roll_back_to, "check and", "None and", "a result from"),
 ]

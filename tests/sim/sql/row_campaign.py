@@ -157,6 +157,7 @@ class RowCampaign(RowBed):
                 part(sql, number)
                 if sql.isolation and (tx := sql._driver.tx) and (holder := tx.holder):
                     holder.check_invariants()
+                    tx.space.check_invariants()
             if rng.random() < 0.95:
                 if rng.random() < (0.25 if work in (self.update_all, self.alter) else 0.05):
                     self.strike(host, "commit")

@@ -262,7 +262,10 @@ async def test_a_deadlock_is_found_after_an_election(bed):
 
 
 @simulated
-async def test_the_lock_of_a_whole_table_outlasts_an_election_and_the_turn_can_follow(bed):
+async def test_the_lock_of_a_whole_table_outlasts_an_election_and_the_turn_can_follow(bed, monkeypatch):
+    monkeypatch.setattr("quorate.server.sql.locks.PACKED_COUNT_MAX", 0)
+    monkeypatch.setattr("quorate.sql.concurrent.transaction.PACK_KEY_COUNT", 1_000)
+    monkeypatch.setattr(messages, "HELD_COUNT_MAX", 5_000)
     numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 10001)"
     with marks.expect("sql: a transaction locked whole tables"):
         holder = await bed.begin(ADD(1), f"{numbers} INSERT INTO child (id) SELECT i FROM n")

@@ -114,7 +114,7 @@ class Batches:
             added = self._replay(taken, attachments := Attachments())
             version = NewVersion(self._heads.pages, base, self.replayer.finish(tag))
             version.transactions = b"".join(one.id for one in added)
-            version.logs = [one.rows for one in added.values()] if self._turn.may_have_branch else None
+            version.logs = [one.rows for one in added.values()] if self._turn.needs_logs else None
             version.users = _users_of(added)
             puts = await version.build()
         except StorageError:

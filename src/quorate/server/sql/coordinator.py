@@ -10,7 +10,7 @@ Invariants
 
 from collections.abc import Callable
 from functools import partial
-from itertools import count, islice
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -112,6 +112,8 @@ class Coordinator:
                 self.site.statistics.wait_ns += min(report.wait_ms, 2_000) * 1_000_000
             one.update(report, heartbeat.client, now)
             is_blocking = (self.turn.is_wanted or messages.DATABASE in queues) and (one.has_turn or one.held)
+            if (packed := self.locks.packed.get(one)) and any(map(packed.mode_of, queues)):
+                is_blocking = True
             answer.blocking += [one.id] * bool(is_blocking or any(key in one.held for key in queues))
             answer.unlocked += [one.id] * (not one.held and one.request is None)
             answer.ended += [one.id] * one.is_ended
@@ -219,6 +221,9 @@ class Coordinator:
             if self.locks.awaits_reclaims and is_new and not self._maybe_take(one, RECLAIMS, messages.PASS):
                 return
             one.needed, one.row = iter(request.keys.items()), {}
+            if request.is_question:
+                self._decide(one, messages.LockAnswer(_Verdict.NOT_GRANTED, busy=self._busy(one, request)))
+                return
             if request.patience and not one.has_waited and (busy := self._busy(one, request)):
                 self._heads.confirm(partial(self._answer, one, request, busy))
                 return
@@ -310,21 +315,33 @@ class Coordinator:
             answer.busy, answer.holder = busy, self.waits.holder(one, (key := next(iter(busy)), request.keys[key]))
         elif announced is not None:
             recent.announce(announced.tag, [announced])
-            answer.keeps_logs = self.turn.may_have_branch
+            answer.keeps_logs = self.turn.needs_logs
         elif request.keys.get(messages.BRANCH) == messages.WRITE:
             answer.advises_turn, self._has_failed_branch = self._has_failed_branch, False
         elif request.wanted_ids and answer.changed is not None:
             answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
+        if request.pack and not busy:
+            answer.is_packed = self.locks.maybe_pack(one, request.pack, request.keys | answer.id_keys)
         self._decide(one, answer)
 
     def _new_ids(self, one: OpenTransaction, table: str, id_count: int, lowest: int) -> list[int]:
         """Return and lock the next ids that no open transaction has."""
         next_ids, locks = self._heads.recent.next_ids, self.locks
-        candidates = count(max(lowest, next_ids.get(table, 1)))
-        ids = list(islice((n for n in candidates if messages.row_key(table, n) not in locks.holders), id_count))
-        for number in ids:
-            locks.maybe_take(one, messages.row_key(table, number), messages.WRITE)
-            next_ids[table] = number + 1
+        ids: list[int] = []
+        number = max(lowest, next_ids.get(table, 1))
+        stride = 1
+        while len(ids) < id_count:
+            key = messages.row_key(table, number)
+            if locks.packed and locks.is_packed(key):  # an import may have given millions of ids itself
+                number += stride
+                stride *= 2
+                continue
+            if key not in locks.holders:
+                locks.maybe_take(one, key, messages.WRITE)
+                ids.append(number)
+                stride = 1
+            number += 1
+        next_ids[table] = number
         return ids
 
     def _decide(self, one: OpenTransaction, answer: messages.LockAnswer) -> None:

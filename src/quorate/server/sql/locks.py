@@ -6,14 +6,17 @@ Other keys are granted in order, because their sharers never pause, and would st
 A cycle of waits can close only when a transaction begins to wait, so that request is the one that fails.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
+from quorate.server.sql.packed_locks import PackedLocks
 from quorate.sqlcore import messages
 
 RECLAIMS: Final = "\2reclaims"
 """No transaction holds it. A request for it waits while clients take the locks of an earlier coordinator again."""
+PACKED_COUNT_MAX: Final = 16_000_000
+"""Of all transactions together. Further locks stay ordinary, so that their clients soon lock whole tables."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -43,6 +46,7 @@ class LockTable(Generic[L]):
         self.awaits_reclaims = False
         self.holders: dict[str, dict[L, int]] = {}
         self.queues: dict[str, dict[L, int]] = {}
+        self.packed: dict[L, PackedLocks] = {}
         self._on_granted = on_granted
 
     def blockers(self, locker: L, key: str, mode: int) -> Iterator[L]:
@@ -51,6 +55,9 @@ class LockTable(Generic[L]):
             if other is not locker:
                 if not excludes(held, mode):
                     break  # several holders all have the same mode
+                yield other
+        for other, packed in self.packed.items():
+            if other is not locker and (held := packed.mode_of(key)) and excludes(held, mode):
                 yield other
         if key in self.queues and "\0" not in key and key not in locker.held:
             for other, wanted in self.queues[key].items():
@@ -65,7 +72,30 @@ class LockTable(Generic[L]):
             return True
         if self.awaits_reclaims and key == RECLAIMS:
             return True
-        return (key in self.holders or key in self.queues) and any(self.blockers(locker, key, mode))
+        if key in self.holders or key in self.queues:
+            return any(self.blockers(locker, key, mode))
+        for other, packed in self.packed.items():
+            if other is not locker and (held := packed.mode_of(key)) and excludes(held, mode):
+                return True
+        return False
+
+    def is_packed(self, key: str) -> bool:
+        """Return whether any transaction has a key in a pack."""
+        return any(packed.mode_of(key) for packed in self.packed.values())
+
+    def maybe_pack(self, locker: L, pack: int, keys: Iterable[str]) -> bool:
+        """Move granted keys, except for groups, into a pack. They exclude the same requests, so no waiter wakes."""
+        held = locker.held
+        if messages.pack_key(pack) not in held or sum(one.count for one in self.packed.values()) >= PACKED_COUNT_MAX:
+            return False
+        moved = {key: held.pop(key) for key in keys if "\0" in key and key in held}
+        self.packed.setdefault(locker, PackedLocks(held)).add(pack, moved)
+        for key in moved:
+            holders = self.holders[key]
+            del holders[locker]
+            if not holders:
+                del self.holders[key]
+        return True
 
     def maybe_take(self, locker: L, key: str, mode: int) -> bool:
         """Grant a key, unless the request would wait."""
@@ -115,7 +145,11 @@ class LockTable(Generic[L]):
                 del locker.held[key], holders[locker]
                 if not holders:
                     del self.holders[key]
-        if self.queues:
+        if locker in self.packed and any(key.startswith((messages.PACK, messages.DATABASE)) for key in keys):
+            if messages.DATABASE not in locker.held:
+                del self.packed[locker]
+            self._wake(*self.queues)  # a pack cannot list its keys
+        elif self.queues:
             self._wake(*keys)
 
     def admit(self, is_chosen: Callable[[L], bool] = bool) -> None:
@@ -149,6 +183,12 @@ class LockTable(Generic[L]):
             assert len(holders) == 1 or max(holders.values()) == messages.SHARE, "only sharers hold a key together"
             assert all(locker.held[key] == mode for locker, mode in holders.items()), "both sides know a lock"
             assert all(messages.DATABASE in locker.held for locker in holders), "every holder has the database"
+            for other, packed in self.packed.items():
+                if held := packed.mode_of(key):
+                    rivals = [mode for locker, mode in holders.items() if locker is not other]
+                    assert not any(excludes(held, mode) for mode in rivals), "a packed lock excludes as any other"
+        for packed in self.packed.values():
+            packed.check_invariants()
         for key, queue in self.queues.items():
             assert all(locker.awaited == (key, mode) for locker, mode in queue.items()), "both sides know a wait"
             assert all(self.is_blocked(locker, key, mode) for locker, mode in queue.items()), "waiters are blocked"

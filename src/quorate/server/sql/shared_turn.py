@@ -49,9 +49,11 @@ class SharedTurn:
         return self.hold is not None and self._site.tenure(self._own_name)[0].get(HOLDER) == self.hold.epoch
 
     @property
-    def may_have_branch(self) -> bool:
-        """Whether a transaction has the lock BRANCH, or may still come to take it again."""
-        return messages.BRANCH in self._locks.holders or self._site.clock.now() < self._site.reclaims_until
+    def needs_logs(self) -> bool:
+        """Whether a transaction has the lock BRANCH or FOLLOW, or may still come to take it again."""
+        if messages.BRANCH in self._locks.holders or messages.FOLLOW in self._locks.holders:
+            return True
+        return self._site.clock.now() < self._site.reclaims_until
 
     def when_current(self, then: Callable[[], None]) -> None:
         """Call a function once earlier coordinators can no longer commit."""

@@ -17,16 +17,16 @@ from typing import Any, Final
 import apsw
 
 from quorate.kernel import marks
+from quorate.sql.concurrent.following import MissingLogError, commits_between
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.staging import MergedCommit, StagedPages
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import not_serializable
 from quorate.sqlcore import (
-    ROW_LOGS,
     Changes,
     Head,
+    RowChange,
     RowDiffersError,
     Schema,
     Tokens,
@@ -38,7 +38,6 @@ from quorate.sqlcore import (
     replay,
 )
 
-_RECORD_COUNT: Final = 128
 # Other commits are stopped once the branch is at most this many behind, or has tried this often to get there.
 _BEHIND_COUNT_MAX: Final = 8
 _ROUND_COUNT_MAX: Final = 5
@@ -117,10 +116,10 @@ def _actions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[tu
 
 
 class Branch:
-    """The branch of one transaction. The workspace shows its origin, which is after all commits without logs."""
+    """The branch of one transaction. The workspace shows a version that is after all commits without logs."""
 
     def __init__(self, space: Workspace, locks: LockHolder) -> None:
-        self.origin, self.schema = space.head, space.planner.schema
+        self.origin, self.schema = space.origin, space.planner.schema
         # The sequence of the last commit that it has replayed.
         self.applied = space.head.sequence
         # Groups of keys that no commit after some sequence may have used.
@@ -154,14 +153,10 @@ class Branch:
         space = self._space
         if head.sequence < self.applied or head.schema != self.origin.schema:
             raise not_serializable("the database was replaced, or its schema has changed")
-        while self.applied < head.sequence:
+        if self.applied < head.sequence:
             marks.hit("sql: a branch replayed other commits")
             space.finish_queries()
-            until = min(head.sequence, self.applied + _RECORD_COUNT)
-            records = self._run(records_between(self._pages, self.applied, until))
-            logs = [(sequence, one.logs) for sequence, one in records.items() if one.logs is not None]
-            if len(logs) != until - self.applied:
-                raise not_serializable("its locks were lost, and other transactions have committed meanwhile")
+            logs = commits_between(space.session, self.applied, head.sequence)
             space.run("SAVEPOINT others")
             try:
                 self._replay(logs)
@@ -170,24 +165,25 @@ class Branch:
                     space.run("ROLLBACK TO others; RELEASE others")
                 raise
             space.run("RELEASE others")
-            self.applied = until
+            self.applied = head.sequence
 
-    def _replay(self, commits: list[tuple[int, list[bytes]]]) -> None:
+    def _replay(self, commits: Iterator[tuple[int, list[RowChange]]]) -> None:
         engine = self._space.engine
         keys = RowKeys(schema := Schema(engine))
         try:
             with self._space.without_effects():
-                for sequence, logs in commits:
-                    changes = [one for log in logs for one in ROW_LOGS.decode(log) if not one.is_lock]
+                for sequence, changes in commits:
                     now, later = keys.of_changes(engine, changes, with_references=self._locks.loss_count > 0)
                     used = (*now, *later, messages.DATABASE)
                     if changes and any(self.owned.get(key, sequence) < sequence for key in used):
                         raise not_serializable("another transaction has changed the tables that it depends on")
-                    if self._space.uses_own_words(schema, changes):
+                    if self._space.uses_own_words(schema, (one.table for one in changes)):
                         raise RowDiffersError("this connection has replaced a function or collation of their table")
                     replay(engine, schema, changes)
                     for exclusion, _ in conflicts_of(engine, schema, changes):
                         raise RowDiffersError(exclusion.message)
+        except MissingLogError:
+            raise not_serializable("its locks were lost, and other transactions have committed meanwhile") from None
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
             if self.indexed and getattr(cause, "extendedresult", None) == apsw.SQLITE_CONSTRAINT_UNIQUE:
                 raise  # as in PostgreSQL, the index fails, and not the writer of the duplicate

@@ -11,13 +11,12 @@ that needs a function or collation of the application.
 import contextlib
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
-from quorate.sql.concurrent.holder import in_parts
 from quorate.sql.concurrent.options import SERIALIZABLE
-from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.errors import ended, not_serializable
@@ -62,36 +61,30 @@ async def _store(version: Commit, tx: RowTransaction) -> None:
 
 
 def _announcement(tx: RowTransaction) -> messages.LockRequest:
-    """Return a request with the deferred keys, and with what the transaction has used."""
-    used: messages.Keys = {}
-    for use in tx.uses:
-        merge(used, use.used)
-    merge(used, deferred := tx.deferred_keys())
-    if len(used) > messages.KEY_COUNT_MAX:
-        used = dict.fromkeys(map(messages.group_of, used), messages.WRITE)
-    *parts, last = in_parts(deferred)
-    for part in parts:
-        tx.locks.ask(messages.LockRequest(keys=part))
+    """Return `_report` with the deferred keys. If they are too many for one request, lock them now."""
+    request = _report(tx)
+    parts = list(islice(tx.uses.deferred_parts(), 2))
+    if len(parts) > 1:
+        tx.lock_deferred()
+    elif parts:
+        request.keys = parts[0]
+    return request
+
+
+def _report(tx: RowTransaction) -> messages.LockRequest:
+    """Return a request with what the transaction has used."""
     last_ids: dict[str, int] = {}
     for change in tx.space.log:
         is_new = change.old is None or (change.new is not None and change.new_rowid != change.old_rowid)
         if is_new and last_ids.get(change.table, 0) < change.new_rowid <= messages.ID_MAX:
             last_ids[change.table] = change.new_rowid
-    written = messages.Written(used, last_ids)
-    return messages.LockRequest(snapshot=tx.space.head.tag, keys=last, tables=tx.read_tables, written=written)
-
-
-def _encoded(tx: RowTransaction, count_max: int, bytes_max: int) -> bytes | None:
-    """Return the log, unless it is too large."""
-    if len(tx.space.log) > count_max or tx.space.recorder.size_bytes > 16 * bytes_max:
-        return None
-    rows = messages.encode(tx.space.log)
-    return rows if len(rows) <= bytes_max else None
+    written = messages.Written(tx.uses.reported(), last_ids)
+    return messages.LockRequest(snapshot=tx.space.head.tag, tables=tx.read_tables, written=written)
 
 
 def _is_private(tx: RowTransaction) -> bool:
     """Return whether only its own connection can replay the log."""
-    return bool(tx.space.log) and tx.space.uses_own_words(tx.space.planner.schema, tx.space.log)
+    return bool(tx.space.log) and tx.space.uses_own_words(tx.space.planner.schema, tx.space.log.tables)
 
 
 def suits_node(tx: RowTransaction) -> bool:
@@ -113,7 +106,7 @@ async def _as_attachment(tx: RowTransaction) -> bytes | None:
 
 def commit_on_node(tx: RowTransaction, attached: bytes | None) -> messages.LockAnswer | None:
     """Have the node commit the rows with the body of a QUORATE.EXEC. Return None if it has not, and never will."""
-    space, rows = tx.space, _encoded(tx, messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
+    space, rows = tx.space, tx.space.log.encoded(messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
     if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX or _is_private(tx):
         return None
     tx.locks.attached = attached
@@ -143,7 +136,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
         return tx.branch.finish(messages.LockRequest(keys={messages.COMMIT: messages.WRITE}, written=written), tag)
     if not tx.has_turn:
         marks.hit("sql: a client made the pages for its rows")
-        rows = _encoded(tx, BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
+        rows = tx.space.log.encoded(BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
         if rows is None and (merged := _maybe_build_as_branch(tx)) is not None:
             return merged
         trail_count = len(tx.locks.trail)
@@ -156,16 +149,17 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
         if space.counts_violations:
             space.show(space.head)  # SQLite's count is not reliable after a replay
     check_references(tx)
+    assert space.origin.tag == space.head.tag, "the pages are made for the version that the write expects"
     return partial(Commit, pages, space.head, space.take_changes(tag), logs)
 
 
 def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
-    tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({})
+    tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({}, is_for_commit=True)
     assert branch is not None, "only a statement can use the turn instead"
     tx.orphans.check(bool)
     tx.space.deferrals.check(tx.space.engine, tx.space.deferrals.late, with_deferred=True)
-    request, loss_count = _announcement(tx), tx.locks.loss_count
+    request, loss_count = _report(tx), tx.locks.loss_count
     assert request.written is not None, "a commit is announced"
     request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
     branch.owned = dict.fromkeys(tx.read_tables, branch.applied)

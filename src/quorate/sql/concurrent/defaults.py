@@ -4,27 +4,28 @@ PostgreSQL reads the current definition at every level. Here a snapshot includes
 gets the new default when its transaction runs again.
 """
 
-from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 import apsw
 
 from quorate.sql.concurrent.row_keys import as_stored
+from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import ColumnFacts, RowChange, Tokens, folded, pragma_rows
+from quorate.sqlcore import ColumnFacts, Tokens, folded, pragma_rows
 
 Defaults: TypeAlias = dict[tuple[str, int], str]
 """Expressions, by table and place of the column."""
 
 
-def defaults_of(engine: apsw.Connection, changes: Sequence[RowChange]) -> Defaults:
+def defaults_of(engine: apsw.Connection, changes: RowLog) -> Defaults:
     """Return the defaults of the tables of some changes and locks."""
-    tables = {change.table: None for change in changes}
-    return {(name, row[0]): row[4] or "NULL" for name in tables for row in pragma_rows(engine, "table_xinfo", name)}
+    return {
+        (name, row[0]): row[4] or "NULL" for name in changes.tables for row in pragma_rows(engine, "table_xinfo", name)
+    }
 
 
-def check_defaults(space: Workspace, old: Defaults, text: str, changes: Sequence[RowChange]) -> None:
+def check_defaults(space: Workspace, old: Defaults, text: str, changes: RowLog) -> None:
     """Raise SerializationFailure if a statement may have stored one of some defaults."""
     for (table, place), default in old.items():
         column = space.planner.schema.table(space.engine, table).columns[place]

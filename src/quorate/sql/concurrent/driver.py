@@ -23,11 +23,12 @@ from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kin
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
 from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.unlogged import write_checked, write_each_checked
-from quorate.sql.concurrent.workspace import PinnedSession, Workspace
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.databases.errors import aborted, ended, to_sqlite
 from quorate.sql.databases.file import DatabaseFile

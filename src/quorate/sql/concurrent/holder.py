@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import math
 from functools import lru_cache
-from itertools import islice, takewhile
+from itertools import takewhile
 from typing import Final
 
 from quorate.client import WrongSettings, fork_count
@@ -15,6 +15,7 @@ from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedO
 from quorate.services.sql_activity import explained_sql_refusal
 from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S, StatementClock
 from quorate.sql.concurrent.lines import Line
+from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
 from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable, possible_deadlock
@@ -68,7 +69,8 @@ class LockHolder(Attendee):
             LockTimeout, StatementTimeout, Deadlock, SerializationFailure: See there.
             TimedOut: The request was a commit, and may have happened.
         """
-        if self.untold and len(self.untold) + len(request.keys) < messages.KEY_COUNT_MAX // 2 and not request.written:
+        has_room = len(self.untold) + len(request.keys) < messages.KEY_COUNT_MAX // 2
+        if self.untold and has_room and not (request.written or request.pack or request.is_question):
             request.keys, self.untold = self.untold | request.keys, {}
         try:
             while (answer := self._decided(request, wait_s)).verdict is _Verdict.LOST:
@@ -83,15 +85,58 @@ class LockHolder(Attendee):
                 raise TimedOut("the cluster did not report the outcome in time") from cause
             raise
         self._is_in_doubt, self.held_at = False, answer.sequence or self.held_at
-        if answer.verdict is _Verdict.GRANTED:
+        if answer.is_packed:
+            marks.hit("sql: locks were packed")
+            self._note({key: mode for key, mode in request.keys.items() if "\0" not in key})
+            rows = {key: mode for key, mode in request.keys.items() if "\0" in key and mode > messages.PASS}
+            self.packs.add(request.pack, rows | answer.id_keys)
+        elif answer.verdict is _Verdict.GRANTED:
             self._note(request.keys)
-            for table, ids in answer.ids.items():
-                self._note({messages.row_key(table, one): messages.WRITE for one in ids})
+            if answer.ids:
+                self._note(answer.id_keys)
         elif answer.verdict is _Verdict.NOT_GRANTED and answer.has_waited:
             self._note(dict(takewhile(lambda pair: pair[0] not in answer.busy, request.keys.items())))
         for name, page in answer.pages.items():
             self._presence.pages.cache.put(name, page)
         return answer
+
+    def ask_packed(self, request: messages.LockRequest) -> messages.LockAnswer:
+        """Like `ask`, but only the key of a new pack and the groups are added to `held`.
+
+        The request must have no other key of `held`. That lock would end with the pack, although it is older.
+        """
+        request.pack = self.packs.new_number()
+        request.keys = {messages.pack_key(request.pack): messages.SHARE} | request.keys
+        return self.ask(request)
+
+    def pack_between(self, start: int, end: int) -> None:
+        """Pack the keys that are only in a span of the trail, which is released as a whole or not at all.
+
+        After an error it is unknown what the coordinator has packed. So the key of the pack enters the span first, and
+        the other keys leave it last. In between, a release of the span covers both cases.
+        """
+        later = {key for key, _ in self.trail[end:]}
+        first_taken = (key for key, before in self.trail[start:end] if not before)
+        keys = {key: self.held[key] for key in first_taken if "\0" in key and key not in later}
+        if not keys:
+            return
+        number = self.packs.new_number()
+        own = {messages.pack_key(number): messages.SHARE}
+        self.held |= own
+        self.trail.insert(end, (messages.pack_key(number), 0))
+        if all(self.ask(messages.LockRequest(keys=own | part, pack=number)).is_packed for part in in_parts(keys)):
+            self.trail[start:end] = [one for one in self.trail[start:end] if one[0] not in keys]
+            for key in keys:
+                del self.held[key]
+                self.untold.pop(key, None)
+
+    def busy_among(self, keys: messages.Keys) -> messages.Keys:
+        """Return the keys that it would have to wait for. It keeps none."""
+        trail_count = len(self.trail)
+        answer = self.ask(messages.LockRequest(keys=keys, patience=messages.Patience.NOWAIT, is_question=True))
+        if answer.verdict is _Verdict.GRANTED:
+            self.release(trail_count)
+        return answer.busy
 
     def lock_yielding(self, table: str) -> None:
         """Lock a table. New writers queue behind the request, so it pauses for them while an old one stays open."""
@@ -203,11 +248,11 @@ class LockHolder(Attendee):
         self.loss_count += 1
         self._registration = 0
         try:
-            for keys in in_parts(self.held):
-                answer = self._decided(messages.LockRequest(keys=keys, held_at=self.held_at))
+            for request in self.packs.reclaims(self.held, self.held_at):
+                answer = self._decided(request)
                 if answer.verdict is _Verdict.LOST:
                     return
-                guards = (key for key in answer.changed or () if "\0" in key or keys[key] == messages.LOCK)
+                guards = (key for key in answer.changed or () if "\0" in key or request.keys[key] == messages.LOCK)
                 is_overtaken = answer.changed is None or any(guards)  # a row, or a table of LOCK TABLE
                 if answer.sequence < self.held_at or (self.has_guards and is_overtaken):
                     why = "its locks were lost, and another transaction or a restore has used its rows meanwhile"
@@ -277,14 +322,6 @@ def _shortest_wait_ns(answer: messages.LockAnswer, *, is_releasing: bool) -> int
     if not answer.holder or messages.COMMIT in answer.busy or (is_for_turn and is_releasing):
         return _START_FOR
     return seconds(WAIT_S_MIN) if is_for_turn else 0
-
-
-def in_parts(keys: messages.Keys) -> list[messages.Keys]:
-    """Return keys in parts that fit into a request, with room for a few more; at least one part."""
-    if len(keys) <= (count := messages.KEY_COUNT_MAX * 3 // 4):
-        return [keys.copy()]
-    pairs = iter(keys.items())
-    return [dict(islice(pairs, count)) for _ in range(0, len(keys), count)]
 
 
 def describe_wait(answer: messages.LockAnswer) -> str:

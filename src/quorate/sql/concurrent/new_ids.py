@@ -6,6 +6,8 @@ seen the first one. Any other row keeps SQLite's id, and its transaction waits f
 """
 
 import contextlib
+from array import array
+from bisect import bisect_left
 from typing import Any, Final
 
 import apsw
@@ -112,26 +114,40 @@ def _as_id(value: Any) -> int | None:
 class IdSupply:
     """The ids for one table in all runs of one statement."""
 
-    __slots__ = ("given", "granted", "guessed", "lowest", "next_guess", "taken_count")
+    __slots__ = ("given", "granted", "guessed", "is_locked", "lowest", "next_guess", "taken_count")
 
     def __init__(self) -> None:
-        self.granted: list[int] = []
+        self.granted = array("q")
+        self.is_locked = True
         # Those that the latest run has made up, because it needed more. They stay if the coordinator grants the same.
-        self.guessed: list[int] = []
+        self.guessed = array("q")
         # Those that the statement itself has given so far in the latest run.
         self.given: set[int] = set()
         self.taken_count = self.lowest = self.next_guess = 0
 
     def begin_run(self, lowest: int, likely: int) -> None:
         """Hand out the same ids again."""
-        self.guessed, self.given, self.taken_count, self.lowest = [], set(), 0, lowest
+        self.guessed, self.given, self.taken_count, self.lowest = array("q"), set(), 0, lowest
         self.next_guess = max(lowest, likely, self.granted[-1] + 1 if self.granted else 0)
+
+    def grant(self, ids: list[int]) -> bool:
+        """Replace the first guesses with ids of the coordinator. Return whether they are the same."""
+        is_right = ids == self.guessed[: len(ids)].tolist()
+        self.granted.extend(ids)
+        del self.guessed[: len(ids)]
+        return is_right
+
+    def has_lock_of(self, number: int) -> bool:
+        """Return whether an id is locked already. It may miss one that came from another coordinator."""
+        place = bisect_left(self.granted, number)
+        return self.is_locked and place < len(self.granted) and self.granted[place] == number
 
     def take(self, given: Any) -> Any:
         """Return the id for a row; None leaves it to SQLite."""
         if given is not None:
             if (number := _as_id(given)) is not None:
-                self.given.add(number)
+                if self.taken_count < len(self.granted):
+                    self.given.add(number)
                 self.next_guess = max(self.next_guess, number + 1)
                 self.lowest = self.lowest if self.guessed else max(self.lowest, number + 1)
             return given

@@ -10,7 +10,7 @@ in use only for what this module cannot see: attached tables, and SQLite's own D
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, TypeVar
 
@@ -86,7 +86,7 @@ class Orphans:
         # The rows that were ever in doubt. If an update gives one a new identity, the doubt has to follow it.
         self._followed: set[tuple[ForeignKey, Values]] = set()
 
-    def add_from(self, schema: Schema, changes: Sequence[RowChange]) -> None:
+    def add_from(self, schema: Schema, changes: Iterable[RowChange]) -> None:
         """Remember the orphans of some changes, which were made."""
         self._add(self._left_by(schema, changes))
 
@@ -94,7 +94,7 @@ class Orphans:
         self.rows += rows
         self._followed.update((row.key, row.identity) for row in rows)
 
-    def _left_by(self, schema: Schema, changes: Sequence[RowChange]) -> list[Orphan]:
+    def _left_by(self, schema: Schema, changes: Iterable[RowChange]) -> list[Orphan]:
         engine = self._space.engine
         doubtful: dict[tuple[ForeignKey, Values], None] = {}
         for change in changes:

@@ -59,6 +59,11 @@ class Plan:
     # Those that it has to lock as a whole.
     locked_tables: list[str] = field(default_factory=list)
 
+    @property
+    def logs_all_locks(self) -> bool:
+        """Whether a replay notices each change of a row that it has locked. FOR KEY SHARE leaves no entry."""
+        return all(target.row_mode for target in self.targets)
+
 
 def _program(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[Any]:
     """Yield the instructions of a statement and its triggers, except for blobs, which come as invalid text."""

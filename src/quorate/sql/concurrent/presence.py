@@ -16,6 +16,7 @@ from quorate.env import restarted
 from quorate.kernel import SECOND, marks, seconds
 from quorate.kernel.errors import Denied, QuorateError, Refused
 from quorate.sql.concurrent.lines import lines_of
+from quorate.sql.concurrent.packs import Packs
 from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy, Grants
@@ -55,6 +56,9 @@ class Attendee:
         # Its locks, and the fields of the same names in `LockRequest`.
         self.held: messages.Keys = {}
         self.number = self.held_at = 0
+        self.packs = Packs()
+        # Whether its locks are being taken again in the background.
+        self.is_reclaiming = False
         # Until this time, its own requests renew its lease.
         self.heard_until_ns = 0
 
@@ -200,7 +204,10 @@ class Presence:
             if one.idle_timeout_s is None and self._idle_s(one) > BLOCKING_IDLE_S:
                 why = f"it was idle for {BLOCKING_IDLE_S:g} s, and others waited for it (idle_timeout)"
                 self._expel(one, f"the transaction was ended, because {why}")
-        await asyncio.gather(*(self._reclaim(reported[one]) for one in answer.unlocked if reported[one].number))
+        for one in map(reported.__getitem__, answer.unlocked):
+            if one.number and not one.is_reclaiming:  # millions of locks take longer than the leases of the others
+                one.is_reclaiming = True
+                self.pages.db.spawn(self._reclaim(one), "take row locks again")
 
     def _idle_s(self, one: Attendee) -> float:
         return 0.0 if (since := one.idle_since_ns) is None else (self.now() - since) / SECOND
@@ -217,15 +224,19 @@ class Presence:
 
     async def _reclaim(self, one: Attendee) -> None:
         """Keep others from the rows of a transaction. Its own next request finds out whether that was in time."""
-        number, held = one.number, list(one.held.copy().items())
+        # Once the transaction has made a later request, the coordinator refuses this number. So a lock that it has
+        # released meanwhile is not taken again.
+        number = one.number
         with contextlib.suppress(QuorateError):
-            for start in range(0, len(held), messages.KEY_COUNT_MAX):
-                if one.id not in self.attendees or one.end_turn:
+            for request in one.packs.reclaims(one.held, one.held_at):
+                if one.id not in self.attendees or one.end_turn or not request.keys:
                     break
                 marks.hit("sql: a heartbeat took locks again")
-                request = messages.LockRequest(one.id, number, patience=messages.Patience.NOWAIT, held_at=one.held_at)
-                request.keys = dict(held[start : start + messages.KEY_COUNT_MAX])
+                request.transaction = one.id
+                request.number = number
+                request.patience = messages.Patience.NOWAIT
                 await self.ask(request)
+        one.is_reclaiming = False
         if one.id not in self.attendees:
             await self._end(one)
 

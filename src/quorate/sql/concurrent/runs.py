@@ -2,17 +2,24 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import zip_longest
+from operator import attrgetter
+from typing import Any, Final
 
 import apsw
+import msgspec
 
+from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
-from quorate.sql.concurrent.workspace import Workspace, is_about_foreign_key
+from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
+from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
 from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import (
+    Head,
     RowChange,
     Schema,
     Values,
@@ -23,6 +30,8 @@ from quorate.sqlcore import (
     read_row,
     removed_parents,
 )
+
+_CONFLICTS: Final = msgspec.msgpack.Decoder(list[tuple[int, messages.Keys]])
 
 
 class UnloggableError(Exception):
@@ -37,8 +46,10 @@ class StatementRun:
         self.ids = {table: IdSupply() for table in (plan.inserted, *plan.renumbered) if table is not None}
         # The keys that SKIP LOCKED has found busy, with the modes of their holders.
         self.busy: messages.Keys = {}
+        # Set once it has been refused several times.
+        self.busy_rows: BusyRows | None = None
         # The outcome of the latest run.
-        self.changes: list[RowChange] = []
+        self.changes = RowLog()
         self.rows: list[Any] = []
         self.count = 0
         self.took_s = 0.0
@@ -48,12 +59,12 @@ class StatementRun:
         # The keys for its locking clauses, by their patience.
         self.guards: dict[messages.Patience, messages.Keys] = {}
         # The keys of the rows that an upsert has found, by the positions of their locks among the changes.
-        self.conflicts: dict[int, messages.Keys] = {}
+        self.conflicts = SpooledList(_CONFLICTS)
         self._space, self._items = space, items
         self._steps = steps
         self._locked: dict[tuple[int, Values], RowChange] = {}
         # What `undo` restores; None while there is no savepoint.
-        self._before: tuple[int, int, int] | None = None
+        self._before: tuple[int, int] | None = None
 
     def start(self, *, guesses_ids: bool = True, text: str = "") -> None:
         """Run it. An error that depends on the rows is an outcome; any other is raised."""
@@ -74,9 +85,9 @@ class StatementRun:
         for table, supply in self.ids.items():
             supply.begin_run(lowest_new_id(engine, table), space.planner.likely_ids.get(table.name, 0) * guesses_ids)
         space.run("SAVEPOINT statement")
-        self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted, recorder.size_bytes)
-        self.changes, self.rows, self.count, self.error, self.guards, self._locked = [], [], 0, None, {}, {}
-        self.conflicts = {}
+        self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted)
+        self.changes, self.rows, self.count, self.error, self.guards, self._locked = RowLog(), [], 0, None, {}, {}
+        self.conflicts.cut(0)
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         checks_keys = self._steps is None or not self._steps.postpones_keys
         try:
@@ -90,10 +101,9 @@ class StatementRun:
                     self.rows += rows
                     self.count += count
                 space.deferrals.check_statement(engine)
-                if (
-                    checks_keys and not recorder.has_failed
-                ):  # in SQLite's count, an old orphan that goes cancels a new one
-                    space.check_references(self.changes[first:])
+                # In SQLite's count, an old orphan that goes cancels a new one.
+                if checks_keys and not recorder.has_failed:
+                    space.check_references(self.changes.between(first))
             if checks_keys and space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
@@ -122,14 +132,30 @@ class StatementRun:
             self._space.run("RELEASE statement")
             self._before = None
 
+    def stops_at(self, length: int) -> list[Stop]:
+        """Return what sets its savepoint again in a replay, if its changes begin at this length of the log."""
+        if self._before is None:
+            return []
+        return [(length, partial(self._space.run, "SAVEPOINT statement"))]
+
+    def show_on(self, head: Head) -> None:
+        """Show the log and the changes of the latest run on another version. `undo` and `keep` still apply."""
+        space = self._space
+        length = len(space.log)
+        space.log.extend(self.changes)
+        try:
+            space.rebase(head, self.stops_at(length))
+        finally:
+            space.log.cut(length)
+
     def undo(self) -> None:
         """Take back the latest run, if it was not kept."""
         if self._before is not None:
-            space, (last_id, count, size_bytes), self._before = self._space, self._before, None
+            space, (last_id, count), self._before = self._space, self._before, None
             if space.engine.in_transaction:
                 space.run("ROLLBACK TO statement; RELEASE statement")
             space.engine.set_last_insert_rowid(last_id)
-            space.uncounted, space.recorder.size_bytes = space.engine.total_changes() - count, size_bytes
+            space.uncounted = space.engine.total_changes() - count
 
     @property
     def is_decided_by_keys(self) -> bool:
@@ -137,15 +163,16 @@ class StatementRun:
         found_count = len(self.rows) if self.plan.outer else self.count
         return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
 
-    def log_entries(self) -> list[RowChange]:
+    def log_entries(self) -> RowLog:
         """Return its changes, without the lock of a row that an upsert has then updated."""
-        needless = set()
-        for position in self.conflicts:
-            lock = self.changes[position]
-            for one in self.changes[position + 1 : position + 2]:
-                if (one.table, one.old_rowid, one.old) == (lock.table, lock.old_rowid, lock.old):
-                    needless.add(position)
-        return [one for position, one in enumerate(self.changes) if position not in needless]
+        if not self.conflicts:
+            return self.changes
+        entries = RowLog()
+        row_of = attrgetter("table", "old_rowid", "old")
+        for one, after in zip_longest(self.changes, self.changes.between(1)):
+            if not (one.is_lock and after is not None and row_of(one) == row_of(after)):
+                entries.add(one)
+        return entries
 
     def remaining_rows(self, among: messages.Keys) -> messages.Keys:
         """Return those of some keys whose rows the latest run has found, and that the shown version still has."""
@@ -167,8 +194,10 @@ class StatementRun:
 
     def _renumber(self) -> None:
         tables, moved = {table.name: table for table in self.plan.renumbered}, dict[tuple[str, int], int]()
+        renumbered = RowLog()
         for change in self.changes:
             if (table := tables.get(change.table)) is None:
+                renumbered.add(change)
                 continue
             if change.old is None and (new_id := self.ids[table].take(None)) not in (None, change.new_rowid):
                 moved[table.name, change.new_rowid] = new_id
@@ -178,6 +207,8 @@ class StatementRun:
                 at = table.alias.place
                 change.old = change.old and (*change.old[:at], change.old_rowid, *change.old[at + 1 :])
                 change.new = change.new and (*change.new[:at], change.new_rowid, *change.new[at + 1 :])
+            renumbered.add(change)
+        self.changes = renumbered
         if moved and self.error is None:
             self._space.run("ROLLBACK TO statement")
             self._space.replay(self.changes)
@@ -214,20 +245,23 @@ class StatementRun:
         if self.plan.targets[number].is_conflict:
             entry, keys = self._guard(number, identity)
             assert entry is not None, "SQLite has just found the row"
-            self.conflicts[len(self.changes)] = keys
-            self.changes.append(entry)
+            self.conflicts.append((len(self.changes), keys), KEY_BYTES * (3 + len(keys)))
+            self.changes.add(entry)
         elif (number, identity) not in self._locked:
             entry, keys = self._guard(number, identity)
             if entry is not None:
                 self._locked[number, identity] = entry
                 merge(self.guards.setdefault(self.plan.targets[number].patience, {}), keys)
                 if self.plan.targets[number].row_mode:  # otherwise others may change the row, except for its keys
-                    self.changes.append(entry)
+                    self.changes.add(entry)
         return True
 
     def is_free(self, number: int, identity: Values) -> bool:
         """See `Recorder`."""
         keys = self._guard(number, identity)[1] if self.busy else {}
+        if self.busy_rows is not None:
+            for key, mode in keys.items():
+                self.busy |= self.busy_rows.near(key, mode)
         return not any(max(mode, self.busy[key]) >= messages.LOCK for key, mode in keys.items() if key in self.busy)
 
     # -- rows that are in the way --------
@@ -237,7 +271,8 @@ class StatementRun:
 
         It needs the state before the statement.
         """
-        space, found, self.refused_rows = self._space, list[RowChange](), {}
+        space, self.refused_rows = self._space, {}
+        found: Iterable[RowChange] = ()
         proposed: messages.Keys = {}
         schema = space.planner.schema
         if self.error and is_about_foreign_key(self.error):
@@ -251,9 +286,7 @@ class StatementRun:
                 finally:
                     probe.undo()
                     space.uncounted = uncounted
-            found = [
-                one for one in probe.changes if one.new is None and not schema.table(space.engine, one.table).owner
-            ]
+            found = (one for one in probe.changes if one.new is None and not schema.owner_of(one.table))
             # Another transaction may also be changing or deleting the row that was to be updated.
             for one in probe.changes if self.error else ():
                 if one.old and one.new:
@@ -277,7 +310,7 @@ class StatementRun:
 
     def _children(self) -> list[RowChange]:
         engine, schema, found = self._space.engine, self._space.planner.schema, []
-        for change in self.changes[: messages.ROW_COUNT_MAX]:
+        for change in self.changes.between(0, messages.ROW_COUNT_MAX):
             for key, values in removed_parents(schema.table(engine, change.table), change):
                 if (child := schema.table(engine, key.child)).is_loggable:
                     query = f"SELECT {child.identity[0]}, * {children_clause(key)} LIMIT 1"
@@ -285,7 +318,7 @@ class StatementRun:
         return found
 
 
-def _name_foreign_key(space: Workspace, error: object, changes: list[RowChange]) -> bool:
+def _name_foreign_key(space: Workspace, error: object, changes: RowLog) -> bool:
     """Add to an error what SQLite does not say. It needs the state with the refused changes."""
     key = broken_reference(space.engine, Schema(space.engine), changes, space.deferrals.is_immediate)
     vars(error)["_foreign_keys"] = [key] if key else []
@@ -296,15 +329,15 @@ def find_foreign_key(space: Workspace, error: Exception, text: str, parameters: 
     """Name the key that a statement without a log has violated, by a trial run in which all keys are deferred."""
 
     def try_deferred() -> bool:
-        recorder, changes, size_bytes = space.recorder, list[RowChange](), space.recorder.size_bytes
+        recorder, changes = space.recorder, RowLog()
         space.engine.pragma("defer_foreign_keys", 1)
         recorder.changes = changes
         try:
             space.engine.execute(text, parameters).fetchall()
         finally:  # this clears SQLite's count of violations, which the rollback then restores
-            recorder.changes, recorder.size_bytes = None, size_bytes
+            recorder.changes = None
             space.engine.pragma("defer_foreign_keys", int(space.defers_all))
         return _name_foreign_key(space, error, changes)
 
     with space.without_effects(is_needed=False), contextlib.suppress(sqlite3.DataError):
-        space.holds_after([], try_deferred)
+        space.holds_after(RowLog(), try_deferred)

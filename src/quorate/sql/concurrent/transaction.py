@@ -1,36 +1,42 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple
+from itertools import islice
+from typing import Any, Final
 
 from quorate.kernel import marks, seconds
 from quorate.sql.concurrent.branches import Branch, table_keys
 from quorate.sql.concurrent.defaults import Defaults
-from quorate.sql.concurrent.holder import LockHolder, in_parts
+from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.key_uses import KeyUses
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.orphans import Orphan, Orphans
+from quorate.sql.concurrent.packs import in_parts
+from quorate.sql.concurrent.row_keys import add_referenced
 from quorate.sql.concurrent.runs import StatementRun
-from quorate.sql.concurrent.workspace import Stop, Workspace
+from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.visits import Visit
+from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
 from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sqlcore import Head, Schema, broken_reference, conflicts_of, messages
+from quorate.sqlcore import Head, Schema, added_references, broken_reference, conflicts_of, messages
 
 # A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
 _YOUNG: Final = seconds(5)
 _VIOLATED: Final = 'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
 _READ_COUNT_MAX: Final = 1_000
-# A transaction tries to lock whole tables when it has this many keys, or has replayed this many rows.
-TABLE_LOCK_KEY_COUNT: Final = 10_000
-_REPLAYED_COUNT_MAX: Final = 200_000
+PACK_KEY_COUNT: Final = 20_000
+"""A transaction packs its locks whenever it has got this many more."""
 
 
-class Savepoint(NamedTuple):
+@dataclass(eq=False, slots=True)
+class Savepoint:
     """The lengths of the lists of a transaction."""
 
     name: str
@@ -40,19 +46,12 @@ class Savepoint(NamedTuple):
     # See `Branch.applied`.
     applied: int = 0
     # See `Deferrals.modes`.
-    modes: Mapping[str, bool] = {}
+    modes: Mapping[str, bool] = field(default_factory=dict)
     setting_count: int = 0
     # `Orphans.rows` and its length; None while the transaction had a log.
     orphans: tuple[list[Orphan], int] | None = None
     defers_all: bool = False
     event_count: int = 0
-
-
-class KeyUse(NamedTuple):
-    """The keys of one statement: those that a commit reports as used, and those that it has to lock first."""
-
-    used: messages.Keys
-    deferred: messages.Keys
 
 
 @dataclass(slots=True)
@@ -83,7 +82,7 @@ class RowTransaction:
     savepoints: list[Savepoint] = field(default_factory=list)
     began_with_savepoint: bool = False
     steps: list[Step] = field(default_factory=list)
-    uses: list[KeyUse] = field(default_factory=list)
+    uses: KeyUses = field(default_factory=KeyUses)
     results: list[ShownResult] = field(default_factory=list)
     # What SET has said: a name, a value or None for the default, and whether it is local.
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
@@ -99,8 +98,12 @@ class RowTransaction:
     needs_full_check: bool = False
     # The defaults in its snapshot that later commits have replaced, for the tables in which it has locks.
     old_defaults: Defaults = field(default_factory=dict)
+    # The last check of a snapshot that stays.
+    last_visit: Visit | None = None
     orphans: Orphans = field(init=False)
-    _table_lock_count: int = TABLE_LOCK_KEY_COUNT
+    # The number of ordinary locks after it has last packed them, and after it has last locked whole tables.
+    _unpacked_count: int = 0
+    _table_lock_count: int = 0
 
     def __post_init__(self) -> None:
         self.orphans = Orphans(self.space)
@@ -177,53 +180,81 @@ class RowTransaction:
         stops: list[Stop] = [(one.position, partial(check, one)) for one in results if head.tag != self.space.head.tag]
         self.calls.is_replaying = True
         try:
-            self.space.move(head, stops)
+            self.space.rebase(head, stops)
         finally:
             self.calls.is_replaying = False
 
+    # -- many locks --------
+
+    def pack_locks(self) -> None:
+        """Pack the locks of earlier statements, if they have become many. No pack reaches across a savepoint."""
+        locks = self.locks
+        if len(locks.held) < self._unpacked_count + PACK_KEY_COUNT:
+            return
+        ends = [0, *(one.trail_count for one in self.savepoints), len(locks.trail)]
+        for number in reversed(range(len(ends) - 1)):
+            length = len(locks.trail)
+            try:
+                locks.pack_between(ends[number], ends[number + 1])
+            finally:
+                for later in self.savepoints[number:]:
+                    later.trail_count += len(locks.trail) - length
+        self._unpacked_count = len(locks.held)
+
+    def lock_part(self, keys: messages.Keys, snapshot: bytes = b"") -> list[messages.LockAnswer]:
+        """Lock a part of many keys, with their groups, in packs as far as possible."""
+        locks = self.locks
+        answers = []
+        if (answer := self.lock_tables(())) is not None:
+            answers.append(answer)
+        # Each request has the groups, because only they tell of the commits that have not listed their keys.
+        groups = {key: mode for key, mode in keys.items() if "\0" not in key}
+        whole = tuple(key + "\0" for key in groups if locks.held.get(key) == messages.WRITE)
+        raised = {key: mode for key, mode in keys.items() if locks.held.get(key, mode) < mode}
+        new = {key: mode for key, mode in keys.items() if key not in locks.held and not key.startswith(whole)}
+        request = partial(messages.LockRequest, snapshot=snapshot)
+        if raised:
+            answers += [locks.ask(request(keys=groups | part)) for part in in_parts(raised)]
+        if new:
+            answers += [locks.ask_packed(request(keys=groups | part)) for part in in_parts(new)]
+        return answers
+
+    def lock_deferred(self) -> None:
+        """Lock the parents of its deferred foreign keys."""
+        for part in self.uses.deferred_parts():
+            self.lock_part({messages.group_of(key): messages.SHARE for key in part} | part)
+
     # -- wider locks --------
 
-    def lock_tables(self, wanted: messages.Keys, id_counts: dict[str, int]) -> messages.LockAnswer | None:
-        """Lock whole tables if that has become cheaper. It waits for them only if it cannot have more keys."""
-        held, space = self.locks.held, self.space
-        count, is_slow = len(held) + len(wanted) + sum(id_counts.values()), space.replayed_count > _REPLAYED_COUNT_MAX
-        if count < self._table_lock_count and not is_slow:
+    def lock_tables(self, wanted: Collection[str]) -> messages.LockAnswer | None:
+        """Lock whole tables if it cannot have more keys, as when the coordinator does not pack them."""
+        held = self.locks.held
+        if len(held) + len(wanted) <= max(messages.HELD_COUNT_MAX, self._table_lock_count + PACK_KEY_COUNT):
             return None
-        counts = Counter(map(messages.group_of, (*held, *wanted))) + Counter(id_counts)
+        counts = Counter(messages.group_of(key) for key in (*held, *wanted) if "\0" in key)
         open_groups = [pair for pair in counts.most_common() if held.get(pair[0], 0) < messages.WRITE]
         keys = {group: messages.WRITE for group, own in open_groups if 4 * own > open_groups[0][1] > 100}
-        patience = messages.Patience.WAIT if count > messages.HELD_COUNT_MAX else messages.Patience.NOWAIT
-        answer = self.locks.ask(messages.LockRequest(snapshot=space.head.tag, keys=keys, patience=patience))
-        self._table_lock_count, space.replayed_count = count + TABLE_LOCK_KEY_COUNT, min(space.replayed_count, 1)
-        if answer.busy or not keys:
+        self._table_lock_count = len(held)
+        if not keys:
             return None
         marks.hit("sql: a transaction locked whole tables")
-        self._table_lock_count = len(held) + TABLE_LOCK_KEY_COUNT
-        return answer
+        return self.locks.ask(messages.LockRequest(snapshot=self.space.head.tag, keys=keys))
 
-    def deferred_keys(self) -> messages.Keys:
-        """Return the keys that it has to lock before it commits."""
-        keys = {key: mode for use in self.uses for key, mode in use.deferred.items()}
-        return (
-            keys
-            if len(keys) <= messages.HELD_COUNT_MAX
-            else dict.fromkeys(map(messages.group_of, keys), messages.WRITE)
-        )
-
-    def new_branch(self, keys: messages.Keys, *, may_decline: bool = False) -> Branch | None:
-        """Lock some tables, and begin a branch on the current version."""
+    def new_branch(self, keys: messages.Keys, *, is_for_commit: bool = False) -> Branch | None:
+        """Lock some tables, and begin a branch on the current version. For a statement, None advises the turn."""
         space, locks, trail_count = self.space, self.locks, len(self.locks.trail)
         if messages.DATABASE in keys:  # the coordinator takes a request for that key as one for the turn
             return None
         try:
             # It never waits for the one while it has the other, because a large writer of these tables needs BRANCH.
             while True:
-                for part in in_parts(self.deferred_keys() | keys):
+                self.lock_deferred()
+                for part in filter(None, in_parts(keys)):
                     locks.ask(messages.LockRequest(keys=part))
                 request = messages.LockRequest(
                     keys={messages.BRANCH: messages.WRITE}, patience=messages.Patience.NOWAIT
                 )
-                if (answer := locks.ask(request)).advises_turn and may_decline:
+                if (answer := locks.ask(request)).advises_turn and not is_for_commit:
                     locks.release(trail_count)
                     return None
                 if not answer.busy:
@@ -236,14 +267,16 @@ class RowTransaction:
             answer = locks.ask(request)  # the commits in progress may have no logs
             locks.release(before_commit)
             space.finish_queries()
-            if (
-                space.head.sequence != answer.sequence
-                or len(space.log) < messages.ROW_COUNT_MAX
-                or space.counts_violations
-            ):
-                space.reset()
-                space.file.forget_content()
-            self.move_checking(self.head_in(answer), self.results_in_doubt(answer.changed) if self.read_tables else [])
+            head = self.head_in(answer)
+            is_reusable = len(space.log) >= messages.ROW_COUNT_MAX and not space.counts_violations
+            # See `following.py` for lost locks. The savepoints of a branch that goes on must be on its origin.
+            if is_reusable and is_for_commit and self.level == READ_COMMITTED and not locks.loss_count:
+                space.move(head)
+            else:
+                if space.origin.tag != head.tag or not is_reusable:
+                    space.reset()
+                    space.file.forget_content()
+                self.move_checking(head, self.results_in_doubt(answer.changed) if self.read_tables else [])
         except BaseException:
             locks.release(trail_count)
             raise
@@ -254,8 +287,9 @@ class RowTransaction:
         """Note the constraints that the log violates on the current version. Later statements may repair that."""
         space = self.space
         self.find_orphans_of_log()
-        for exclusion, rowid in conflicts_of(space.engine, space.planner.schema, space.log) if space.log else ():
-            space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+        if any(space.planner.schema.table(space.engine, name).exclusions for name in space.log.tables):
+            for exclusion, rowid in conflicts_of(space.engine, space.planner.schema, space.log):
+                space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
 
     def find_orphans_of_log(self) -> None:
         """Replace `orphans` with those that the log leaves on the shown version."""
@@ -268,7 +302,7 @@ class RowTransaction:
         """Lock some tables on a branch, or else take the turn. Then no other transaction changes the schema."""
         if not self.writes_pages and self.level == READ_COMMITTED:
             self.show_current()
-            self.branch = self.new_branch(keys, may_decline=True) if self.space.head.size_bytes else None
+            self.branch = self.new_branch(keys) if self.space.head.size_bytes else None
         self.space.finish_queries()
         if self.branch is not None:
             self.branch.lock(keys)
@@ -285,7 +319,7 @@ class RowTransaction:
             if not space.head.size_bytes:
                 return False
             keys = table_keys(space.engine, space.planner.schema, text, parameters, with_reads=with_reads)
-            self.branch = self.new_branch(keys, may_decline=True)
+            self.branch = self.new_branch(keys)
             if self.branch is None:
                 return False
         space.finish_queries()
@@ -327,12 +361,7 @@ class RowTransaction:
                 deferrals.check(space.engine, deferrals.late, with_deferred=False)
                 self.check_all_references()
             elif space.log:
-                keys, _ = space.planner.keys.of_changes(
-                    space.engine, space.log, with_references=space.has_foreign_keys, is_immediate=space.is_immediate
-                )
-                if due := {key: mode for key, mode in self.deferred_keys().items() if key in keys}:
-                    for part in in_parts(due):
-                        self.locks.ask(messages.LockRequest(keys=part))
+                self._lock_due_parents()
                 self.show_current()
                 space.check_immediate(space.log)
         except BaseException:
@@ -340,6 +369,16 @@ class RowTransaction:
             if len(self.locks.trail) > trail_count:
                 self.locks.release(trail_count)
             raise
+
+    def _lock_due_parents(self) -> None:
+        space = self.space
+        changes = iter(space.log)
+        while space.has_foreign_keys and (part := list(islice(changes, messages.KEY_COUNT_MAX))):
+            keys: messages.Keys = {}
+            for change in part:
+                references = added_references(space.schema.table(space.engine, change.table), change)
+                add_referenced(keys, (one for one in references if space.is_immediate(one[0])), messages.SHARE)
+            self.lock_part(keys)
 
     def check_all_references(self, *, with_deferred: bool = False) -> None:
         """Raise IntegrityError if a foreign key is violated, for a transaction without a log."""
@@ -377,7 +416,7 @@ class RowTransaction:
                 len(self.trigger_events),
             )
         )
-        space.savepoints.append(len(space.log))
+        space.savepoints.append(LogMark(len(space.log), space.head))
 
     def release_savepoint(self, number: int) -> None:
         """Forget a savepoint and the later ones."""
@@ -388,28 +427,32 @@ class RowTransaction:
     def roll_back_to(self, number: int) -> None:
         """Take back everything after a savepoint, with its locks. The number -1 stands for the beginning."""
         space = self.space
-        savepoint, length = (self.savepoints[number], space.savepoints[number]) if number >= 0 else (Savepoint(""), 0)
         space.finish_queries()
-        if space.engine.in_transaction:
-            is_cut = length < len(space.log)
-            if number < 0 or (is_cut and space.replayed_count and not self.writes_pages and space.has_shadow_rows()):
-                space.reset()
-            else:
-                space.run(f"ROLLBACK TO q{number}")
+        if number < 0:
+            savepoint = Savepoint("")
+            length = 0
+            space.reset()
+        else:
+            savepoint = self.savepoints[number]
+            length = space.savepoints[number].length
+            space.roll_back_to(number, may_replay=not self.writes_pages)
         space.definition_count += space.has_definitions
         if space.deferrals.modes != savepoint.modes and space.defers_all != savepoint.defers_all:
             space.defers_all = savepoint.defers_all  # SET CONSTRAINTS has set it
             space.engine.pragma("defer_foreign_keys", int(space.defers_all))
-        undone, space.deferrals.modes = space.log[length:], savepoint.modes
+        space.deferrals.modes = savepoint.modes
         for result in self.results:
             if result.position > length:
                 check = result.is_repeated if result.position - length <= messages.ROW_COUNT_MAX else None
-                result.is_repeated = check and partial(space.holds_after, undone[: result.position - length], check)
+                result.is_repeated = check and partial(
+                    space.holds_after, RowLog(space.log.between(length, result.position)), check
+                )
                 result.position = length
-        del self.savepoints[number + 1 :], space.savepoints[number + 1 :], space.log[length:]
+        del self.savepoints[number + 1 :], space.savepoints[number + 1 :]
+        space.log.cut(length)
+        self.uses.cut(savepoint.use_count)
         del (
             self.steps[savepoint.step_count :],
-            self.uses[savepoint.use_count :],
             self.settings[savepoint.setting_count :],
             self.trigger_events[savepoint.event_count :],
         )

@@ -6,9 +6,9 @@ from typing import Final
 
 import apsw
 
-from quorate.sql.concurrent.workspace import ROW_BYTES
 from quorate.sqlcore import ForeignKey, RowChange, Schema, Values, quoted
 
+_ROW_BYTES: Final = 250
 WATCHED_BYTES_MAX: Final = 16 << 20
 """After more changes, it is cheaper to search their tables."""
 
@@ -47,7 +47,7 @@ class WatchedChanges:
                     self._first = RowChange(name, update.rowid, old, update.rowid_new, None)
             return
         self.changes.append(change)
-        self._size_bytes += ROW_BYTES + sum(map(getsizeof, (change.old or ()) + (change.new or ())))
+        self._size_bytes += _ROW_BYTES + sum(map(getsizeof, (change.old or ()) + (change.new or ())))
 
     def list_single_change(self, engine: apsw.Connection, database: str) -> None:
         """Read the only changed row after its statement, which saves the search of its table."""

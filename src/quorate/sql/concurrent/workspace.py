@@ -1,29 +1,29 @@
 """The state that a transaction sees: a version of the database, and its own changes on top of that.
 
 The changes are in an open transaction of SQLite, and also in a row log. To move to another version, the workspace rolls
-SQLite back and replays the log there, with its savepoints.
+SQLite back and replays the log there, with its savepoints. With a long log it replays the commits of the others
+instead; see `following.py`.
 """
 
 import contextlib
 import weakref
-from collections.abc import Callable, Iterator, Sequence
-from sys import getsizeof
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 import apsw
 
-from quorate.common.sql_errors import OperationalError
+from quorate.kernel import marks
+from quorate.sql.concurrent import following
 from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
 from quorate.sql.concurrent.new_ids import NEW_ID
-from quorate.sql.concurrent.options import DriverOptions
+from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.results import PendingRows
+from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 from quorate.sql.databases.file import DatabaseFile
-from quorate.sql.databases.keys import Step
-from quorate.sql.databases.sessions import Runner, Session
-from quorate.sql.databases.store import Store
+from quorate.sql.databases.sessions import Session
 from quorate.sqlcore import (
     Changes,
     ForeignKey,
@@ -34,16 +34,21 @@ from quorate.sqlcore import (
     View,
     broken_reference,
     conflicts_of,
+    messages,
     replay,
 )
 
-LOG_BYTES_MAX: Final = 256 << 20
-"""A transaction whose log needs more memory continues as a branch, which needs no log."""
-ROW_BYTES: Final = 250
 _FOREIGN_KEYS, _TRIGGERS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER
 
 Stop = tuple[int, Callable[[], object]]
 """A length of the log, and what to do when a replay has reached it."""
+
+
+class LogMark(NamedTuple):
+    """A savepoint: the length of the log, and the version that SQLite shows after a rollback to it."""
+
+    length: int
+    head: Head
 
 
 class SchemaChangedError(Exception):
@@ -56,63 +61,12 @@ def is_about_foreign_key(error: Exception) -> bool:
     return code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY
 
 
-class PinnedSession(Session):
-    """Shows SQLite the version that the workspace has chosen. Without one, it is an ordinary session."""
-
-    pinned: View | None = None
-    # Set while the driver commits: takes the changed blocks.
-    on_commit: Callable[[View, Changes | None], View] | None = None
-
-    def __init__(self, runner: Runner, store: Store, timeout_s: float, options: DriverOptions) -> None:
-        super().__init__(runner, store, timeout_s)
-        self.options = options
-
-    def read_view(self) -> View:
-        """See `Session`."""
-        return self.pinned or super().read_view()
-
-    deferred_view = read_view
-
-    def write_view(self) -> View:
-        """See `Session`."""
-        return self.pinned or super().write_view()
-
-    def keep(self, head: Head) -> None:
-        """See `Session`. The workspace keeps its own version, also while it visits another one."""
-        if self.pinned is None:
-            super().keep(head)
-
-    def stop_reading(self) -> None:
-        """See `Session`."""
-        if self.pinned is None:
-            super().stop_reading()
-
-    def stop_writing(self) -> None:
-        """See `Session`."""
-        if self.pinned is None:
-            super().stop_writing()
-
-    def release(self) -> None:
-        """Give up the turn and the version, although they are still pinned. Any thread may call it."""
-        self.give_up_turn()
-        super().stop_reading()
-
-    def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
-        """See `Session`."""
-        if self.pinned is None:
-            return super().commit(view, changes, steps)
-        if self.on_commit is None:
-            raise OperationalError("this cannot be done inside a transaction")
-        return self.on_commit(view, changes)
-
-
 class Recorder:
     """What SQLite calls during a statement. The engine refers only to this, so a dropped connection ends at once."""
 
     def __init__(self, engine: apsw.Connection) -> None:
         # None while nothing is recorded.
-        self.changes: list[RowChange] | None = None
-        self.size_bytes = 0
+        self.changes: RowLog | None = None
         # Whether a change could not be recorded.
         self.has_failed = False
         # The tables whose position in `sqlite_sequence` a statement of the transaction has set.
@@ -134,9 +88,8 @@ class Recorder:
         except (apsw.RangeError, UnicodeDecodeError):
             self.changes, self.has_failed = None, True
             return
-        changes.append(RowChange(update.table_name, update.rowid, old, update.rowid_new, new))
-        self.size_bytes += ROW_BYTES + sum(map(getsizeof, (old or ()) + (new or ())))
-        if self.size_bytes > LOG_BYTES_MAX or (new is None and update.blob_write >= 0):
+        changes.add(RowChange(update.table_name, update.rowid, old, update.rowid_new, new))
+        if new is None and update.blob_write >= 0:
             self.changes, self.has_failed = None, True
 
 
@@ -147,10 +100,12 @@ class Workspace:
         self.engine, self.file, self.session = engine, file, session
         self.recorder, self.deferrals = Recorder(engine), Deferrals(engine)
         self.run = engine.cursor().execute
+        # The version whose rows it shows, and the one whose pages SQLite reads. They differ once it has followed.
         self.head = Head()
-        self.log: list[RowChange] = []
-        # The length of the log at each savepoint. SQLite knows number N as `qN`.
-        self.savepoints: list[int] = []
+        self.origin = self.head
+        self.log = RowLog()
+        # SQLite knows number N as `qN`.
+        self.savepoints: list[LogMark] = []
         self.defers_all = False
         # Queries that may still read from the shown version.
         self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
@@ -234,12 +189,44 @@ class Workspace:
         """Continue on a version. Raise SerializationFailure if the log does not apply there."""
         if head.tag == self.head.tag and self.engine.in_transaction and not stops:
             return
+        if stops or not self._maybe_follow(head):
+            self.rebase(head, stops)
+
+    def rebase(self, head: Head, stops: Sequence[Stop] = ()) -> None:
+        """Like `move`, and make that version the origin."""
+        if head.tag == self.head.tag == self.origin.tag and self.engine.in_transaction and not stops:
+            return
         self.show(head, stops)
         if self.session.store.collector.reading.get(self.session, (None,))[0] != head.sequence:
             Session.keep(self.session, head)
 
+    def _maybe_follow(self, head: Head) -> bool:
+        """Replay the commits up to a version, if that is possible and cheaper. Otherwise SQLite may be rolled back."""
+        if len(self.log) < following.ROW_COUNT_MIN or not self.engine.in_transaction:
+            return False
+        if head.schema != self.head.schema or not 0 < head.sequence - self.head.sequence <= len(self.log):
+            return False
+        self.finish_queries()
+        schema = self.planner.schema
+        try:
+            with (
+                contextlib.suppress(following.MissingLogError, RowDiffersError, apsw.ConstraintError, apsw.SQLError),
+                self.without_effects(),
+            ):
+                for _, changes in following.commits_between(self.session, self.head.sequence, head.sequence):
+                    tables = {one.table: None for one in changes}
+                    if self.uses_own_words(schema, tables) or self._has_shadow_rows(tables):
+                        return False
+                    replay(self.engine, schema, changes)
+                marks.hit("sql: a long transaction followed other commits")
+                self.head = head
+        finally:
+            if self.head is not head:  # SQLite has a part of these commits
+                self.reset()
+        return self.head is head
+
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
-        """Like `move`, but keep the earlier pages. An error changes nothing."""
+        """Like `rebase`, but keep the earlier pages. An error changes nothing."""
         before, shapes = self.head, None
         if head.schema != before.schema:
             if self.log:
@@ -250,6 +237,8 @@ class Workspace:
             self.finish_queries()
         self.reset()
         self.head, self.session.pinned = head, View(head)
+        self.origin = head
+        self.savepoints = [LogMark(one.length, head) for one in self.savepoints]
         try:
             self.run("BEGIN")
             self.deferrals.is_open = True
@@ -269,31 +258,41 @@ class Workspace:
             raise
 
     def _shapes(self) -> dict[str, object]:
-        return {name: self.planner.schema.shape_of(self.engine, name) for name in {one.table for one in self.log}}
+        return {name: self.planner.schema.shape_of(self.engine, name) for name in self.log.tables}
 
     def _replay_all(self, stops: Sequence[Stop]) -> None:
         done = 0
-        marks: list[tuple[int, Any]] = [(at, f"SAVEPOINT q{n}") for n, at in enumerate(self.savepoints)]
-        for end, action in [*sorted([*marks, *stops], key=lambda stop: stop[0]), (len(self.log), bool)]:
-            self.replay(self.log[done:end])
+        saves: list[tuple[int, Any]] = [(one.length, f"SAVEPOINT q{n}") for n, one in enumerate(self.savepoints)]
+        for end, action in [*sorted([*saves, *stops], key=lambda stop: stop[0]), (len(self.log), bool)]:
+            if done < end:
+                self.replay(self.log, done, end)
             done = end
             self.run(action) if isinstance(action, str) else action()
         self.replayed_count += done
 
-    def replay(self, changes: list[RowChange]) -> None:
-        """Make changes in the open transaction of SQLite."""
+    def replay(self, changes: RowLog, start: int = 0, end: int | None = None) -> None:
+        """Make a span of some changes in the open transaction of SQLite."""
         if changes:
             schema = self.planner.schema
-            tables = [
-                schema.table(self.engine, name) for name in {one.table: None for one in changes if not one.is_lock}
-            ]
+            tables = [schema.table(self.engine, name) for name in changes.tables]
             with self.without_effects(
                 is_needed=any(
                     one.has_triggers or one.has_guards or one.has_terms or one.references or one.referrers
                     for one in tables
                 )
             ):
-                replay(self.engine, schema, changes)
+                replay(self.engine, schema, changes.between(start, end))
+
+    def roll_back_to(self, number: int, *, may_replay: bool) -> None:
+        """Take back in SQLite what came after a savepoint, including the commits that it has followed since."""
+        if not self.engine.in_transaction:
+            return
+        length, head = self.savepoints[number]
+        if may_replay and length < len(self.log) and self.replayed_count and self._has_shadow_rows(self.log.tables):
+            self.reset()
+        else:
+            self.run(f"ROLLBACK TO q{number}")
+            self.head = head
 
     @property
     def has_own_timing(self) -> bool:
@@ -332,14 +331,26 @@ class Workspace:
         finally:
             self.engine.pragma("defer_foreign_keys", int(self.defers_all))
 
-    def check_references(self, changes: list[RowChange]) -> None:
+    def keys_of(
+        self, changes: Iterable[RowChange], conflicts: dict[int, messages.Keys]
+    ) -> tuple[messages.Keys, messages.Keys]:
+        """See `RowKeys.of_changes`."""
+        return self.planner.keys.of_changes(
+            self.engine,
+            changes,
+            with_references=self.has_foreign_keys,
+            is_immediate=self.is_immediate,
+            conflicts=conflicts,
+        )
+
+    def check_references(self, changes: Iterable[RowChange]) -> None:
         """Raise IntegrityError if some changes, which were made, violate a foreign key that is not deferred."""
         if self.has_foreign_keys and (
             key := broken_reference(self.engine, self.planner.schema, changes, self.is_immediate)
         ):
             raise broken_foreign_key(key)
 
-    def check_immediate(self, changes: list[RowChange]) -> None:
+    def check_immediate(self, changes: RowLog) -> None:
         """Like `check_references`, and for exclusions too."""
         schema, is_due = self.planner.schema, self.deferrals.is_immediate
         self.check_references(changes)
@@ -347,7 +358,7 @@ class Workspace:
             if is_due(exclusion):
                 raise exclusion.error()
 
-    def holds_after(self, changes: list[RowChange], check: Callable[[], bool]) -> bool:
+    def holds_after(self, changes: RowLog, check: Callable[[], bool]) -> bool:
         """Return whether a check passes on top of some changes, and take these back."""
         self.run("SAVEPOINT undone")
         try:
@@ -380,15 +391,14 @@ class Workspace:
             engine.set_last_insert_rowid(last_id)
             self.uncounted += engine.total_changes() - count
 
-    def uses_own_words(self, schema: Schema, changes: list[RowChange]) -> bool:
-        """Return whether another engine could compute other index entries or columns for some changes."""
+    def uses_own_words(self, schema: Schema, tables: Iterable[str]) -> bool:
+        """Return whether another engine could compute other index entries or columns for some tables."""
         own = self.own_words | {"like"} if "case_sensitive_like" in self.file.pragmas.settings else self.own_words
-        return bool(own) and any(own & schema.words_for(self.engine, name) for name in {one.table for one in changes})
+        return bool(own) and any(own & schema.words_for(self.engine, name) for name in tables)
 
-    def has_shadow_rows(self) -> bool:
-        """Return whether the log has data of a virtual table. Its module caches that, unaware of replays."""
-        schema = self.planner.schema
-        return any(schema.table(self.engine, name).owner for name in {one.table: None for one in self.log})
+    def _has_shadow_rows(self, tables: Iterable[str]) -> bool:
+        """Return whether some tables have data of a virtual table. Its module caches that, unaware of replays."""
+        return any(map(self.planner.schema.owner_of, tables))
 
     def commit_engine(self, on_commit: Callable[[View, Changes | None], View]) -> None:
         """Commit in SQLite. If that has written, a function gets the changes and returns the new state."""
@@ -437,8 +447,17 @@ class Workspace:
             self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()
             self.recorder.repositioned.clear()
-            self.log, self.savepoints, self.defers_all = [], [], False
-            self.recorder.size_bytes = self.replayed_count = 0
+            self.log, self.savepoints, self.defers_all = RowLog(), [], False
+            self.replayed_count = 0
             self.session.stop_writing()
             if self.file.level == apsw.SQLITE_LOCK_NONE:
                 self.session.stop_reading()
+
+    def check_invariants(self) -> None:
+        """Assert that the savepoints lie in the log, and between the origin and the shown version."""
+        lengths = [*(one.length for one in self.savepoints), len(self.log)]
+        assert lengths == sorted(lengths), "savepoints are in the order of the log"
+        if self.engine.in_transaction:
+            versions = [self.origin, *(one.head for one in self.savepoints), self.head]
+            assert versions == sorted(versions, key=lambda one: one.sequence), "it follows only later commits"
+            assert self.origin.schema == self.head.schema, "it follows no change of the schema"

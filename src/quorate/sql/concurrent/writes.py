@@ -13,22 +13,30 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
+from quorate.sql.concurrent import following, large_runs
+from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.defaults import check_defaults, defaults_of
-from quorate.sql.concurrent.holder import describe_wait, in_parts
+from quorate.sql.concurrent.holder import describe_wait
+from quorate.sql.concurrent.key_uses import KeyUses, as_groups
+from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, lock_newcomers, maybe_carry_over
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
+from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
-from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
+from quorate.sql.concurrent.side_views import side_view
+from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.visits import Visit, check_actions
 from quorate.sql.concurrent.workspace import is_about_foreign_key
 from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
 from quorate.sql.dbapi.statements import Steps
-from quorate.sqlcore import Head, has_orphan, messages, removed_parents
+from quorate.sqlcore import Head, View, messages
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _RELEASING_RUN_COUNT: Final = 3
+_REFUSAL_COUNT_MAX: Final = 20
 _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
     apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
@@ -51,7 +59,12 @@ class LockingStatement:
         self._items = items if self._may_move else list(map(kept, items))
         self._run: StatementRun | None = None
         self._schema = b""
+        transaction.pack_locks()
         self._trail_count, self._run_count = len(self._locks.trail), 0
+        # How many large runs were in vain, because others had changed their rows.
+        self._overtaken_count = 0
+        # How often SKIP LOCKED has chosen a busy row.
+        self._refusal_count = 0
         # Whether the shown version has all commits that this statement must see.
         self._is_fresh = False
         # Keys that stay locked although the last run may not need them.
@@ -126,20 +139,11 @@ class LockingStatement:
             run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
                 obstacles = run.obstacles()
-        written, deferred = space.planner.keys.of_changes(
-            space.engine,
-            run.changes,
-            with_references=space.has_foreign_keys,
-            is_immediate=space.is_immediate,
-            conflicts=run.conflicts,
-        )
-        merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
-        wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
-        merge(wanted.setdefault(_WAIT, {}), written)
-        if obstacles:
-            merge(wanted[_WAIT], obstacles)
-        self._release_unwanted(wanted)
-        if not self._maybe_lock(run, wanted):
+        if len(run.changes) + len(obstacles or ()) >= large_runs.ROW_COUNT_MIN:
+            uses = self._maybe_lock_large(run, obstacles or {})
+        else:
+            uses = self._maybe_lock_small(run, obstacles or {})
+        if uses is None:
             return None
         if self._doubts:
             self._check_on_current(run)
@@ -152,20 +156,78 @@ class LockingStatement:
             raise run.error
         if self._tx.old_defaults:
             check_defaults(space, self._tx.old_defaults, self._text, run.changes)
-        run.keep()
         entries = run.log_entries()
-        space.log += entries
-        if run.conflicts and any(one.is_lock for one in entries):
+        self._tx.uses.extend(uses)
+        space.log.extend(entries)
+        run.keep()
+        if run.guards or (run.conflicts and any(one.is_lock for one in entries)):
             self._locks.has_guards = True
-        self._kept |= written
         for keys in run.guards.values():
             self._kept |= keys
-            self._locks.has_guards = True
-            merge(written, {key: mode for key, mode in keys.items() if "\0" in key})
-        self._tx.uses.append(KeyUse(written, deferred))
         return run
 
+    # -- large runs --------
+
+    def _following(self, run: StatementRun) -> messages.Keys:
+        """Return the lock FOLLOW if the log is getting long."""
+        if self._may_move and len(self._space.log) + len(run.changes) >= following.ROW_COUNT_MIN:
+            return {messages.FOLLOW: messages.SHARE}
+        return {}
+
+    def _maybe_lock_large(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
+        """Like `_maybe_lock_small`. See `large_runs.py`."""
+        large = LargeRunLocks(self._tx, run, self._kept)
+        large.lock(self._following(run))
+        has_right_ids = large.maybe_get_ids()
+        if not self._is_fresh and not run.is_decided_by_keys and not self._maybe_get(run, messages.LockRequest()):
+            return None
+        impatient = {patience: keys for patience, keys in run.guards.items() if patience is not _WAIT}
+        if not has_right_ids or not self._maybe_lock(run, impatient):
+            return None
+        whole = dict.fromkeys(run.plan.locked_tables, messages.WRITE)
+        large.lock(run.guards.get(_WAIT, {}) | whole)
+        large.lock_changes()
+        large.lock(obstacles)
+        for keys in (whole, *run.guards.values()):
+            large.uses.add(as_groups(keys), {})
+        if not self._may_move:
+            self._passed |= {key: mode for key, mode in obstacles.items() if mode == messages.PASS}
+            return large.uses if self._stays_valid(run, large.answer) else None
+        if large.validity is RunValidity.UNCHANGED:
+            return large.uses
+        snapshot = self._space.head
+        # The log does not show what has become of the rows that a run has skipped or failed for. A second run began
+        # after the wait for those rows, so its outcome is right for its own snapshot.
+        may_count = large.validity is RunValidity.UNKNOWN and (self._overtaken_count or not (obstacles or run.error))
+        if may_count and (run.error is not None or maybe_carry_over(self._space, run)):
+            return large.uses
+        run.undo()
+        self._tx.show_current()
+        self._is_fresh = True
+        self._obstacles = None
+        self._overtaken_count += 1
+        if self._overtaken_count > 1:
+            lock_newcomers(self._tx, run, snapshot)
+        return None
+
     # -- locks --------
+
+    def _maybe_lock_small(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
+        """Get the locks and ids of a run. Return None if the statement has to run again."""
+        written, deferred = self._space.keys_of(run.changes, dict(run.conflicts))
+        merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
+        wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
+        merge(wanted.setdefault(_WAIT, {}), written)
+        merge(wanted[_WAIT], obstacles | self._following(run))
+        self._release_unwanted(wanted)
+        if not self._maybe_lock(run, wanted):
+            return None
+        self._kept |= written | self._following(run)
+        for keys in run.guards.values():
+            merge(written, {key: mode for key, mode in keys.items() if "\0" in key})
+        uses = KeyUses()
+        uses.add(written, deferred)
+        return uses
 
     def _release_unwanted(self, wanted: dict[messages.Patience, messages.Keys]) -> None:
         """Do not wait with the keys of earlier runs. A statement that runs often keeps them, and so comes to an end."""
@@ -205,8 +267,7 @@ class LockingStatement:
         for table, supply in guessing.items():
             for number in supply.guessed:
                 wanted[_WAIT].pop(messages.row_key(table.name, number), None)
-        id_counts = {table.name: len(supply.guessed) for table, supply in guessing.items()}
-        answer = self._tx.lock_tables({key: 0 for keys in wanted.values() for key in keys}, id_counts)
+        answer = self._tx.lock_tables([key for keys in wanted.values() for key in keys])
         if answer is not None:
             self._kept |= {key: mode for key, mode in held.items() if "\0" not in key}
             return self._stays_valid(run, answer) and not guessing and self._maybe_lock(run, wanted)
@@ -239,9 +300,7 @@ class LockingStatement:
                 is_right = False
             for table, supply in guessing.items():
                 ids = answer.ids.get(table.name, [])
-                is_right &= ids == supply.guessed[: len(ids)]
-                supply.granted += ids
-                del supply.guessed[: len(ids)]
+                is_right &= supply.grant(ids)
                 self._kept |= {messages.row_key(table.name, one): messages.WRITE for one in ids}
                 self._kept[table.name] = messages.SHARE
                 self._space.planner.likely_ids[table.name] = ids[-1] + 1 if ids else 0
@@ -251,13 +310,8 @@ class LockingStatement:
 
     def _ids_on(self, head: Head, run: StatementRun, request: messages.LockRequest) -> dict[str, list[int]]:
         """Get ids for a snapshot that is older than the coordinator knows. The lowest ones depend on later commits."""
-        space, snapshot = self._space, self._space.head
-        run.undo()
-        try:
-            space.show(head)
-            lowest = {table.name: lowest_new_id(space.engine, table) for table in run.ids}
-        finally:
-            space.show(snapshot)
+        with side_view(self._space.session, View(head)) as engine:
+            lowest = {table.name: lowest_new_id(engine, table) for table in run.ids}
         wanted = {name: (count, max(low, lowest[name])) for name, (count, low) in request.wanted_ids.items()}
         return self._locks.ask(messages.LockRequest(snapshot=head.tag, wanted_ids=wanted)).ids
 
@@ -277,6 +331,9 @@ class LockingStatement:
             raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
         elif request.patience is _SKIP:
             run.busy |= {key: mode for key, mode in answer.busy.items() if "\0" in key}
+            self._refusal_count += 1
+            if self._refusal_count == _REFUSAL_COUNT_MAX:
+                run.busy_rows = BusyRows(self._locks)
             if tables := {key: messages.SHARE for key in answer.busy if "\0" not in key}:
                 self._locks.ask(messages.LockRequest(keys=tables))
         self._is_fresh |= bool(request.tables) or is_outdated
@@ -300,8 +357,8 @@ class LockingStatement:
     def _check_rows(self, run: StatementRun, changed: messages.Keys) -> None:
         """Fail if another transaction has written a row that this run has found, even with the same values."""
         engine, schema = self._space.engine, self._space.planner.schema
-        found = {key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old}
-        found |= run.refused_rows.keys()
+        rows = (key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old)
+        found = {key for key in rows if key in changed} | run.refused_rows.keys()
         for key, mode in changed.items():
             is_found = key in found or messages.REFERENCES + "\0" in key or (key in self._passed and run.error is None)
             if mode == messages.WRITE and is_found:
@@ -313,11 +370,15 @@ class LockingStatement:
         space, snapshot, head = self._space, self._space.head, self._tx.head_in(self._doubts[-1])
         for answer in self._doubts:
             self._check_rows(run, answer.changed or {})
-        run.keep()
+        last = self._tx.last_visit
+        has_changed_keys = any("\0" in key for answer in self._doubts for key in answer.changed or ())
+        if last is not None and not has_changed_keys and last.covers(space, run, head):
+            return
         defaults = defaults_of(space.engine, run.changes) if head.schema != snapshot.schema else {}
         length, reached = len(space.log), list[int]()
         try:
-            space.log += run.changes if run.error is None else ()
+            if run.error is None:
+                space.log.extend(run.changes)
             space.show(head, [(length, partial(reached.append, length))])
             if run.error is not None and not _is_repeated(run, _outcome(run)):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
@@ -325,10 +386,10 @@ class LockingStatement:
                 current = defaults_of(space.engine, run.changes)
                 self._tx.old_defaults |= {column: old for column, old in defaults.items() if old != current[column]}
             if run.error is None and space.has_foreign_keys:
-                self._check_actions(run)
+                check_actions(space, run)
             if run.error is None:
                 space.check_immediate(run.changes)
-            space.show(snapshot)
+            space.show(snapshot, run.stops_at(length))
         except BaseException as cause:
             space.reset()
             space.head = snapshot
@@ -340,16 +401,12 @@ class LockingStatement:
                 raise duplicate from None
             raise
         finally:
-            del space.log[length:]
-
-    def _check_actions(self, run: StatementRun) -> None:
-        space, schema = self._space, self._space.planner.schema
-        for change in run.changes:
-            table = schema.table(space.engine, change.table)
-            for key, values in () if change.is_lock else removed_parents(table, change):
-                has_action = key.acts_on_delete if change.new is None else key.acts_on_update
-                if has_action and has_orphan(space.engine, table, key, values):
-                    raise not_serializable(f"another transaction has added a dependent row to {key.child}")
+            space.log.cut(length)
+        if run.error is None:
+            tables = frozenset(run.changes.tables)
+            if last is not None and last.schema == head.schema:
+                tables |= last.tables
+            self._tx.last_visit = Visit(length + len(run.changes), head.schema, tables)
 
 
 def _outcome(run: StatementRun) -> object:

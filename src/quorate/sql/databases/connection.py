@@ -15,7 +15,7 @@ from quorate.common.sql_errors import ProgrammingError
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
-from quorate.sql.concurrent.workspace import PinnedSession
+from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.databases.errors import ended, in_failed_transaction, new_encoding, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step

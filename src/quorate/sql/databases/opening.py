@@ -22,7 +22,7 @@ from quorate.kernel.errors import OperationError, UsageError
 from quorate.services import attempts
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
-from quorate.sql.concurrent.workspace import PinnedSession
+from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.joined import JoinedSession, Participant

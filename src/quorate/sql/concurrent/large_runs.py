@@ -1,0 +1,173 @@
+"""Locks the rows of a statement that changes too many for its keys to be in memory at once.
+
+The keys are computed from the log and requested in parts, and the coordinator packs them. Unlike a small statement, a
+large one takes all its locks even if the first answer says that a row has changed, and keeps them for its next run.
+Each run is expensive, and after that the rows of this one can no longer change.
+"""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import islice
+from typing import Final
+
+from quorate.common.sql_errors import SerializationFailure
+from quorate.kernel import marks
+from quorate.sql.concurrent.following import MissingLogError, commits_between
+from quorate.sql.concurrent.key_uses import KeyUses
+from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.packs import in_parts
+from quorate.sql.concurrent.row_keys import key_of_row, merge
+from quorate.sql.concurrent.runs import StatementRun
+from quorate.sql.concurrent.side_views import side_view
+from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.visits import check_actions
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sqlcore import Head, View, messages
+
+ROW_COUNT_MIN: Final = 4_000
+PART_ROW_COUNT: Final = 2_500
+_NEWCOMER_ROUND_COUNT: Final = 5
+
+
+class RunValidity(Enum):
+    """What the coordinator knows about the keys of a run since its snapshot."""
+
+    UNCHANGED = auto()
+    # The run took longer than the coordinator remembers, or another commit was too large to list its keys.
+    UNKNOWN = auto()
+    CHANGED = auto()
+
+
+class LargeRunLocks:
+    """Those of one run. It adds the ordinary locks that the statement has to keep to `kept`."""
+
+    def __init__(self, tx: RowTransaction, run: StatementRun, kept: messages.Keys) -> None:
+        self.validity = RunValidity.UNCHANGED
+        # All answers as one: the latest head, and every changed key.
+        self.answer = messages.LockAnswer(messages.Verdict.GRANTED)
+        self.uses = KeyUses()
+        self._tx = tx
+        self._run = run
+        self._kept = kept
+
+    def maybe_get_ids(self) -> bool:
+        """Get as many ids as the run has guessed. Return whether they are the same."""
+        space = self._tx.space
+        locks = self._tx.locks
+        is_right = True
+        for table, supply in self._run.ids.items():
+            trail_count = len(locks.trail)
+            known = space.head
+            while supply.guessed:
+                request = messages.LockRequest(snapshot=known.tag, keys={table.name: messages.SHARE})
+                request.wanted_ids[table.name] = (min(len(supply.guessed), PART_ROW_COUNT), supply.lowest)
+                answer = locks.ask_packed(request)
+                self._note(answer)
+                if answer.ids:
+                    is_right &= supply.grant(answer.ids[table.name])
+                    space.planner.likely_ids[table.name] = supply.granted[-1] + 1
+                else:  # the coordinator does not know which ids were used since that version
+                    known = self._tx.head_in(answer)
+                    with side_view(space.session, View(known)) as engine:
+                        supply.lowest = max(supply.lowest, lowest_new_id(engine, table))
+                if not answer.is_packed and len(locks.held) > messages.HELD_COUNT_MAX:
+                    # The coordinator never gives an id twice. The rows are locked later, and then as a table.
+                    locks.release(trail_count)
+                    supply.is_locked = False
+            self._kept.update(locks.trail[trail_count:])
+        return is_right
+
+    def lock_changes(self) -> None:
+        """Lock the keys of the changed rows."""
+        for keys, deferred in self._parts():
+            self.lock(keys)
+            self.uses.add({key: messages.WRITE for key in keys if "\0" not in key}, deferred)
+
+    def lock(self, keys: messages.Keys) -> None:
+        """Lock some keys, which include their groups."""
+        locks = self._tx.locks
+        trail_count = len(locks.trail)
+        for answer in self._tx.lock_part(keys, self._tx.space.head.tag):
+            self._note(answer)
+        self._kept.update(locks.trail[trail_count:])
+        self._kept.update((key, mode) for key, mode in keys.items() if key in locks.held)
+
+    def _note(self, answer: messages.LockAnswer) -> None:
+        changed = answer.changed or {}
+        if answer.busy or any("\0" in key for key in changed):
+            self.validity = RunValidity.CHANGED
+        elif answer.head is not None and self.validity is RunValidity.UNCHANGED:
+            self.validity = RunValidity.UNKNOWN
+        assert self.answer.changed is not None, "it begins empty"
+        merge(self.answer.changed, changed)
+        self.answer.busy |= answer.busy
+        if answer.head is not None:
+            self.answer.head = answer.head
+
+    def _parts(self) -> Iterator[tuple[messages.Keys, messages.Keys]]:
+        space = self._tx.space
+        supplies = {table.name: supply for table, supply in self._run.ids.items()}
+        changes = iter(self._run.changes)
+        conflicts = iter(self._run.conflicts)
+        conflict = next(conflicts, None)
+        for start in range(0, len(self._run.changes), PART_ROW_COUNT):
+            part = list(islice(changes, PART_ROW_COUNT))
+            found = {}
+            while conflict is not None and conflict[0] < start + len(part):
+                found[conflict[0] - start] = conflict[1]
+                conflict = next(conflicts, None)
+            keys, deferred = space.keys_of(part, found)
+            for one in part:
+                if one.old is None and one.table in supplies and supplies[one.table].has_lock_of(one.new_rowid):
+                    keys.pop(messages.row_key(one.table, one.new_rowid), None)
+            yield keys, deferred
+
+
+def lock_newcomers(tx: RowTransaction, run: StatementRun, snapshot: Head) -> None:
+    """Lock the rows that others have written since a run began, in its tables, and show a version that has them.
+
+    The next run also finds rows that have begun to match since then. If the application changes each new row again
+    soon, as when an order is placed and then paid, every run would find one of them changed. Locking the table would be
+    a deadlock with the writers that already wait for this statement. Rows that do not match are released at its end.
+    """
+    marks.hit("sql: a large statement locked new rows in advance")
+    space = tx.space
+    for _ in range(_NEWCOMER_ROUND_COUNT):
+        keys: messages.Keys = {}
+        if space.head.schema != snapshot.schema:
+            return
+        with suppress(MissingLogError):
+            for _, changes in commits_between(space.session, snapshot.sequence, space.head.sequence):
+                for one in changes:
+                    if one.new is not None and one.table in run.changes.tables and one.table in tx.locks.held:
+                        table = space.schema.table(space.engine, one.table)
+                        keys[key_of_row(table, one.new_rowid, one.new)] = messages.LOCK
+        snapshot = space.head
+        groups = {messages.group_of(key): messages.SHARE for key in keys}
+        answers = [
+            tx.locks.ask(messages.LockRequest(snapshot=snapshot.tag, keys=groups | part)) for part in in_parts(keys)
+        ]
+        if all(one.head is None for one in answers):
+            return
+        tx.show_current()
+
+
+def maybe_carry_over(space: Workspace, run: StatementRun) -> bool:
+    """Validate a run that has all its locks by the values of its rows, and continue on the current version.
+
+    Another run would take as long, so the coordinator would again know nothing about its snapshot.
+    """
+    head = current_head(space.session)
+    if not run.plan.logs_all_locks or head.schema != space.head.schema:
+        return False
+    try:
+        run.show_on(head)
+        if space.has_foreign_keys:
+            check_actions(space, run)
+        space.check_immediate(run.changes)
+    except (SerializationFailure, sqlite3.IntegrityError):
+        return False
+    marks.hit("sql: a large statement was validated by its rows")
+    return True

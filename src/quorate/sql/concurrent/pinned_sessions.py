@@ -1,0 +1,64 @@
+"""The session of a connection that has an isolation level."""
+
+from collections.abc import Callable, Sequence
+
+from quorate.common.sql_errors import OperationalError
+from quorate.sql.concurrent.options import DriverOptions
+from quorate.sql.databases.keys import Step
+from quorate.sql.databases.sessions import Runner, Session
+from quorate.sql.databases.store import Store
+from quorate.sqlcore import (
+    Changes,
+    Head,
+    View,
+)
+
+
+class PinnedSession(Session):
+    """Shows SQLite the version that the workspace has chosen. Without one, it is an ordinary session."""
+
+    pinned: View | None = None
+    # Set while the driver commits: takes the changed blocks.
+    on_commit: Callable[[View, Changes | None], View] | None = None
+
+    def __init__(self, runner: Runner, store: Store, timeout_s: float, options: DriverOptions) -> None:
+        super().__init__(runner, store, timeout_s)
+        self.options = options
+
+    def read_view(self) -> View:
+        """See `Session`."""
+        return self.pinned or super().read_view()
+
+    deferred_view = read_view
+
+    def write_view(self) -> View:
+        """See `Session`."""
+        return self.pinned or super().write_view()
+
+    def keep(self, head: Head) -> None:
+        """See `Session`. The workspace keeps its own version, also while it visits another one."""
+        if self.pinned is None:
+            super().keep(head)
+
+    def stop_reading(self) -> None:
+        """See `Session`."""
+        if self.pinned is None:
+            super().stop_reading()
+
+    def stop_writing(self) -> None:
+        """See `Session`."""
+        if self.pinned is None:
+            super().stop_writing()
+
+    def release(self) -> None:
+        """Give up the turn and the version, although they are still pinned. Any thread may call it."""
+        self.give_up_turn()
+        super().stop_reading()
+
+    def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
+        """See `Session`."""
+        if self.pinned is None:
+            return super().commit(view, changes, steps)
+        if self.on_commit is None:
+            raise OperationalError("this cannot be done inside a transaction")
+        return self.on_commit(view, changes)

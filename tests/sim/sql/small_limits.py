@@ -1,0 +1,14 @@
+"""Makes a transaction of a few rows take the paths of one with millions."""
+
+from quorate.sql.concurrent import commits, following, large_runs, spooled, transaction
+from quorate.sqlcore import messages
+
+
+def lower_limits(monkeypatch, large_row_count=3):
+    monkeypatch.setattr(following, "ROW_COUNT_MIN", 1)
+    monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 1_000)
+    monkeypatch.setattr(transaction, "PACK_KEY_COUNT", 1)
+    monkeypatch.setattr(large_runs, "ROW_COUNT_MIN", large_row_count)
+    monkeypatch.setattr(large_runs, "PART_ROW_COUNT", 2)
+    monkeypatch.setattr(commits, "BRANCH_ROW_COUNT", 3)
+    monkeypatch.setattr(messages, "ROW_COUNT_MAX", 2)
