@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.transaction import KeyUse, RowTransaction
+from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Reader
@@ -93,4 +93,4 @@ def _take(tx: RowTransaction, request: messages.LockRequest) -> None:
         raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
     locks.has_guards = True
     # The commit reports these keys, so that a write which has waited for them runs again on the new version.
-    tx.uses.append(KeyUse(keys, {}))
+    tx.uses.add(keys, {})
