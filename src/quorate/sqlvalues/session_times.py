@@ -1,5 +1,6 @@
 """What the compiler calls for a connection whose time zone is not UTC."""
 
+import itertools
 import json
 from collections.abc import Callable
 from typing import Any
@@ -50,3 +51,17 @@ def _zone_add(text: str, interval: str, zone: str, sign: int) -> str:
     for step in filter(any, (Interval(months, 0, 0), Interval(0, days, 0))):
         text = times._universal_time(zone, times._timestamp_add(times._local_time(zone, text), str(step), sign))
     return times._timestamp_add(text, str(Interval(0, 0, rest)), sign)
+
+
+@function(is_storable=False)
+def _zone_offset(instant: str, zone: str) -> int:
+    return int((times.read_moment(times._local_time(zone, instant)) - times.read_moment(instant)).total_seconds())
+
+
+@function(role="set", is_storable=False)
+def _zone_series(start: str, stop: str, interval: str, zone: str) -> str:
+    step_us = read_interval(interval).length_us
+    moments = itertools.accumulate(
+        itertools.repeat(interval), lambda last, step: _zone_add(last, step, zone, 1), initial=start
+    )
+    return times.series(itertools.takewhile(stop.__ge__ if step_us > 0 else stop.__le__, moments), step_us)

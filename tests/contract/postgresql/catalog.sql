@@ -73,3 +73,6 @@ CREATE CONSTRAINT TRIGGER checked AFTER INSERT OR DELETE ON customer INITIALLY D
 ALTER TABLE customer DISABLE TRIGGER added;
 COMMENT ON TRIGGER changed ON customer IS 'A hash';
 COMMENT ON FUNCTION shop_note() IS 'Does nothing';
+COMMENT ON TYPE mood IS 'How it went';
+COMMENT ON SCHEMA public IS 'The shop';
+COMMENT ON EXTENSION hstore IS NULL;

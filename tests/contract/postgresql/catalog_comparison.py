@@ -54,6 +54,7 @@ READINGS = {
     "specific_name": "rtrim({}, '0123456789')",
     "tgfoid": "{}::regproc, pg_get_triggerdef(oid), pg_get_triggerdef(oid, true), obj_description(oid, 'pg_trigger')",
     "tgconstraint": "pg_get_constraintdef({})",
+    "attndims": "CASE WHEN atthasdef THEN {} END",  # PostgreSQL has it only where a definition has spelled the type
     "atttypmod": "{0}, format_type(atttypid, {0})",
 }
 # They describe files, or the rules that PostgreSQL makes of a view.

@@ -79,3 +79,34 @@ def test_a_time_zone_holds_for_statements(pair, zone):
         SELECT t::text, t::date, date_trunc('day', t)::text FROM (SELECT timestamptz '2024-07-01 23:00Z' AS t) AS one
         SELECT extract(epoch FROM timestamptz '2024-07-01')"""
     assert differences(pair, script) == []
+
+
+def test_a_time_zone_holds_for_calls(pair):
+    script = """
+        SET TIME ZONE 'Europe/Berlin'
+        SELECT t::text FROM generate_series(timestamptz '2024-03-30 02:30', '2024-04-02', '1 day') t
+        SELECT t::text FROM generate_series(date '2024-10-28', date '2024-10-26', '-12 hours') t
+        SELECT to_timestamp('2024-07-01 10', 'YYYY-MM-DD HH24')::text, to_timestamp(0)::text, to_json(to_timestamp(0))
+        SELECT extract(hour FROM t), age(t, '2024-01-01')::text, t > date '2024-07-02' FROM (SELECT timestamptz '2024-07-01 23:00Z' t) o
+        SELECT json_agg(t), max(t)::varchar, max(t)::char(22), max(t)::char(19)::timestamptz = max(t) FROM (SELECT to_timestamp(0) t) o
+        SELECT extract(timezone FROM t), date_part('timezone_hour', t), extract(timezone_minute FROM t) FROM to_timestamp(0) t
+        BEGIN; SET LOCAL TIME ZONE 'Asia/Tokyo'
+        SELECT to_timestamp(0)::text
+        COMMIT
+        SELECT to_timestamp(0)::text"""
+    assert differences(pair, script) == []
+
+
+@pytest.mark.parametrize("defined_in", ["UTC", "Asia/Tokyo"])
+def test_a_default_has_the_zone_of_the_writer_and_its_literals_that_of_the_definition(pair, defined_in):
+    script = f"""
+        SET TIME ZONE '{defined_in}'
+        CREATE TABLE visit (n int, at timestamptz DEFAULT now(), wall timestamp DEFAULT now(), day date DEFAULT CURRENT_DATE)
+        ALTER TABLE visit ADD since timestamptz DEFAULT '2024-01-01', ADD first timestamptz DEFAULT least(now(), '2024-01-01')
+        SET TIME ZONE 'Pacific/Kiritimati'; INSERT INTO visit (n) VALUES (1); INSERT INTO visit (n) SELECT 2
+        SET TIME ZONE -11; INSERT INTO visit DEFAULT VALUES; UPDATE visit SET at = DEFAULT, wall = DEFAULT, day = DEFAULT WHERE n = 2
+        SET TIME ZONE UTC; INSERT INTO visit (n) VALUES (3)
+        SELECT n, wall - at::timestamp, day = wall::date, since::text, first::text FROM visit ORDER BY n
+        SET TIME ZONE 'America/Lima'; ALTER TABLE visit ALTER wall TYPE timestamptz
+        SELECT n, wall - at FROM visit ORDER BY n"""
+    assert differences(pair, script) == []

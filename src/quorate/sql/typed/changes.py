@@ -171,18 +171,18 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):
         columns = columns if names else columns[: len(query.body.rows[0])]
-        nulls = _left_out(table, columns)
+        others = _left_out(table, columns)
         texts = ", ".join(
-            f"({', '.join(_stored(row, columns, scope) + ['NULL'] * len(nulls))})" for row in query.body.rows
+            f"({', '.join(_stored(row, columns, scope) + [one.default for one in others])})" for row in query.body.rows
         )
-        return [one for one in columns + nulls if not one.is_generated], f"VALUES {texts}"
+        return [one for one in columns + others if not one.is_generated], f"VALUES {texts}"
     rows = scope.rows(query).wrapped()
     columns = columns if names else columns[: len(rows.columns)]
     _check_counts(rows.columns, columns)
     for column in columns:
         _check_writable(column)
-    nulls, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
-    return columns + nulls, f"{rows.text(values + ['NULL'] * len(nulls))} WHERE 1"
+    others, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
+    return columns + others, f"{rows.text(values + [one.default for one in others])} WHERE 1"
 
 
 def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn]:

@@ -261,7 +261,7 @@ class TypedDriver:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
             self._settings.apply()
             self.selected_count = -1
-            with self._as_one(), in_zone(self._connection._time_zone):
+            with self._as_one(), in_zone(self._settings.time_zone):
                 self.define(sql)
             return Outcome((), (), self.selected_count if self._connection._is_strict else -1)
         if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):

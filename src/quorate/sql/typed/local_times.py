@@ -5,12 +5,13 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlvalues import SIGNATURES, TEXT, Signature, SqlType, library, pictures
+from quorate.sql.typed.syntax import literal
+from quorate.sqlvalues import INT4, SIGNATURES, TEXT, Signature, SqlType, library, pictures
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""
 _ZONE_OF_LITERALS: Final = ContextVar[str]("zone of literals")
+_OF_OFFSET: Final = {"'timezone'": "{}", "'timezone_hour'": "({} / 3600)", "'timezone_minute'": "({} / 60 % 60)"}
 _INSTANT: Final = "timestamptz"
 
 
@@ -45,10 +46,10 @@ def local_cast(template: str, source: SqlType, target: SqlType) -> str:
         return template.format(f"pg_zone_shift({{0}}, {zone}, 1)")
     if after == _INSTANT and before in ("timestamp", "date"):
         return f"pg_zone_shift({template}, {zone}, 0)"
-    if after == _INSTANT and before in ("unknown", "text"):
+    if after == _INSTANT and before in ("unknown", "text", "bpchar"):
         text = _text_like(target)
         return _cast(text, target).format(f"pg_zone_read({_cast(source, text)}, {zone})")
-    if before == _INSTANT and after == "text":
+    if before == _INSTANT and after in ("text", "bpchar"):
         return _cast(_text_like(source), target).format(f"pg_zone_show({{0}}, {zone})")
     return template
 
@@ -71,8 +72,10 @@ def printed(function: str, result: str, sql: str, kind: SqlType) -> tuple[str, S
 def local_call(name: str, form: Signature, texts: list[str]) -> str | None:
     """Return a call whose result depends on the zone; None for any other."""
     zone, kinds = ZONE.get(), form.arguments
-    if (name, *kinds[:1]) in (("generate_series", _INSTANT), ("to_timestamp", "text")):
-        raise unsupported(f"{name}({', '.join(kinds)}) in the time zone {zone}", "use CAST(… AS timestamp)")
+    if name == "generate_series" and _INSTANT in kinds:
+        return f"pg_zone_series({', '.join(texts)}, {zone})"
+    if name == "to_timestamp" and TEXT.name in kinds:
+        return f"pg_zone_shift({form.template.format(all=', '.join(texts))}, {zone}, 0)"
     if _INSTANT not in kinds:
         is_made = (name, len(texts)) == ("make_timestamptz", 6)
         return form.template.format(all=", ".join([*texts, zone])) if is_made else None
@@ -81,6 +84,9 @@ def local_call(name: str, form: Signature, texts: list[str]) -> str | None:
         return f"pg_zone_add({instant}, {texts[kinds.index('interval')]}, {zone}, {name}1)"
     if name == "date_trunc" and len(texts) == 2:
         return _form(name, *kinds, "text").template.format(all=", ".join([*texts, zone]))
+    if name in ("extract", "date_part") and (field := _OF_OFFSET.get(texts[0].lower())):
+        offset_s = f"pg_zone_offset({instant}, {zone})"
+        return _cast(INT4, SqlType(form.result)).format(field.format(offset_s))
     if name in ("extract", "date_part", "date", "age", "to_char"):
         local = [
             f"pg_zone_shift({one}, {zone}, 1)" if kind == _INSTANT else one

@@ -22,6 +22,7 @@ from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
@@ -198,7 +199,8 @@ class TypedSchema:
     def relation(self, name: str) -> Relation | None:
         """See `Relations`."""
         if (found := self.catalog.relation(name)) is not None and found.columns:
-            return found
+            table = self.catalog.describe(name)
+            return with_local_defaults(found, table) if table else found
         if name not in self._of_engine:
             raise NeedsEngineError(name)
         return self._of_engine[name]

@@ -224,7 +224,7 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
 
 
 def _view_rows(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows:
-    with with_literals_in(zone_of_literals(view)):
+    with with_literals_in(zone_of_literals(view.definition)):
         return _subquery(item, Parser(view.query).query(), scope, None)
 
 

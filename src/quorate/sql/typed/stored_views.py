@@ -41,8 +41,8 @@ def depends_on_session(view: Relation, outer: Unit) -> bool:
     return _text_now(view, outer) != in_utc
 
 
-def zone_of_literals(view: Relation) -> str:
-    """Return the zone in which the definition of a view has read its times in quotes, as SQL. Empty for UTC."""
-    tokens = Tokens(view.definition)
+def zone_of_literals(definition: str) -> str:
+    """Return the zone in which a stored definition has read its times in quotes, as SQL. Empty for UTC."""
+    tokens = Tokens(definition)
     ends = (closing for opening, closing in tokens.closing.items() if tokens[opening - 1] == "pg_zone_read")
     return next((tokens.texts[end - 1].strip() for end in ends), "")

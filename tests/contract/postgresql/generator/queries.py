@@ -206,6 +206,7 @@ def with_set_function(scope, columns):
     origin = source(scope)
     rows = scope.seeing(origin.operands())
     calls = [sql("unnest({})", term(rows, "array")), sql("generate_series(1, {} % 3)", term(rows, "int"))]
+    calls.append(sql("cardinality(array_remove(ARRAY[{}, {}], 1))", *calls))  # two sets advance together
     shown = listed([items(rows, dict(others)), words(scope.dice.choice(calls), "AS", name)])
     return words("SELECT", shown, "FROM", origin.sql, where(rows))
 

@@ -61,7 +61,7 @@ FUNCTIONS = {
     "int": [
         "({int} + {int})", "({int} - {int})", "({int} * 2)", "({int} / 2)", "({int} % 3)", "abs({int})", "({bool})::int",
         "length({text})", "CAST({decimal} AS int)", "cardinality({array})", "({array})[1]", "(({date} - {date}) % 7)",
-        "CAST(extract(day FROM {time}) AS int)",
+        "CAST(extract(day FROM {time}) AS int)", "({int} OPERATOR(pg_catalog.+) {int} OPERATOR(*) 2)",
     ],
     "text": [
         "({text} || {text})", "lower({text})", "upper({text})", "left({text}, 2)", "CAST({int} AS text)",

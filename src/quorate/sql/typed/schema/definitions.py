@@ -170,6 +170,9 @@ def _drop_one(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
 
 
 def _comment(editor: Editor, parser: DefinitionParser) -> None:
+    if kind := parser.take("schema", *_NAMED):
+        named.comment_on_named(editor, parser, kind)
+        return
     if not (kind := parser.take("table", "view", "materialized view", "column", "index", "constraint")):
         raise _refusal(parser)
     parser.take("public .")

@@ -179,6 +179,8 @@ class NamedDefinition(Part, frozen=True):
 
     name: str
     values: tuple[str, ...] = ()
+    # Only in SQL format 3. None keeps the comment that PostgreSQL supplies.
+    comment: str | None = None
 
 
 class TableDefinition(Part, frozen=True):

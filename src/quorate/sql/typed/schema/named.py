@@ -124,7 +124,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         added, side = parser.string(), parser.take("before", "after")
         place = read_place() + (side == "after") if side else len(labels)
         labels[place:place] = [added] * (action == "add value" or added not in labels)
-    new = NamedDefinition(name, tuple(labels))
+    new = replace(old, name=name, values=tuple(labels))
     _store(editor, "type", new)
     if name != old.name:
         _rename_in_casts(editor, old.name, name)
@@ -224,3 +224,15 @@ def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before:
             replace(column, enum=new.name, labels=new.values, default=default),
             using,
         )
+
+
+def comment_on_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
+    """Run COMMENT ON TYPE, COLLATION, EXTENSION or SCHEMA."""
+    name = parser.table_name()
+    text = "" if parser.expect("is null", "is") == "is null" else parser.string()
+    editor.require_format_3(f"COMMENT ON {kind.upper()}")
+    is_built_in = (kind, name) in (("schema", "public"), ("extension", "plpgsql"))
+    found = NamedDefinition(name)
+    if name in editor.catalog.named(kind) or not is_built_in:
+        found = _remove(editor, kind, name)
+    _store(editor, kind, replace(found, comment=text))

@@ -32,6 +32,12 @@ _EXTENSIONS: Final = {
     "uuid-ossp": ("1.1", "generate universally unique identifiers (UUIDs)"),
 }
 _EXTENSION_OIDS: Final = assigned_oids(OidKind.EXTENSION, _EXTENSIONS)
+_WITH_COMMENTS: Final = {
+    "schema": ("pg_namespace", "nspname"),
+    "extension": ("pg_extension", "extname"),
+    "type": ("pg_type", "typname"),
+    "collation": ("pg_collation", "collname"),
+}
 _TYPE_KINDS: Final = {"E": "e", "C": "c", "P": "p", "X": "p"}
 _CODECS: Final = {"typinput": "in", "typoutput": "out", "typreceive": "recv", "typsend": "send"}
 _WITH_UNDERSCORE: Final = (
@@ -155,9 +161,17 @@ def _available_extensions(snapshot: CatalogSnapshot) -> Iterator[Row]:
 
 @database_rows("pg_description")
 def _comments(snapshot: CatalogSnapshot) -> Iterator[Row]:
-    yield comment_row("pg_namespace", NAMESPACES[PUBLIC], "standard public schema")
-    for name in _installed(snapshot):
-        yield comment_row("pg_extension", _EXTENSION_OIDS[name], _EXTENSIONS[name][1])
+    supplied = {
+        "schema": {PUBLIC: "standard public schema"},
+        "extension": {name: _EXTENSIONS[name][1] for name in _installed(snapshot)},
+    }
+    for kind, (table, column) in _WITH_COMMENTS.items():
+        own = {
+            name: one.comment for name, one in snapshot.objects.catalog.named(kind).items() if one.comment is not None
+        }
+        for name, text in (supplied.get(kind, {}) | own).items():
+            if text:
+                yield comment_row(table, snapshot.row(table, column, name)["oid"], text)
     for oid, function in snapshot.objects.functions.items():
         if function.comment:
             yield comment_row("pg_proc", oid, function.comment)

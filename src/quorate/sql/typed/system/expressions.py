@@ -232,7 +232,9 @@ class _Printer:
         if name == "nullif":
             left, right = self._compared(term.arguments)
             return _Piece(f"NULLIF({left.text}, {right.text})", left.type)
-        if " " in name or name == "extract":
+        if name == "extract" and isinstance(field := term.arguments[0], nodes.Constant) and str(field.value).isalpha():
+            return _Piece(f"EXTRACT({field.value!s} FROM {self.piece(term.arguments[1]).text})", self._type(term))
+        if " " in name:
             raise unsupported("printing this call")
         texts = [one.text for one in self._arguments(term, term.arguments)]
         match term.arguments:
@@ -247,6 +249,8 @@ class _Printer:
         match term.name, term.operands:
             case "-", [nodes.Constant(Decimal() as number)]:
                 return self.piece(nodes.Constant(number.copy_negate()))
+            case "subscript", [nodes.Reference() as array, place]:
+                return _Piece(f"{self.piece(array).text}[{self.piece(place).text}]", self._type(term))
             case "array", items:
                 return self._array(items)
             case "not", [nodes.Operation("in", [left, *items])]:

@@ -105,7 +105,7 @@ def _attributes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row
             "atttypid": kind.oid,
             "attlen": kind.length,
             "attnum": number,
-            "attndims": 1 if column.type.is_array and relation.kind == TABLE else 0,
+            "attndims": 1 if column.type.is_array and relation.table.kind == "table" else 0,
             "atttypmod": kind.modifier,
             "attstorage": storage_of(column.type.name, kind.length),
             "attnotnull": not column.is_nullable,
