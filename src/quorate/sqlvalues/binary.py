@@ -110,6 +110,17 @@ def _get_byte(data: bytes, index: int) -> int:
     return data[index]
 
 
+@function("set_byte(bytea, int4, int4) -> bytea", is_storable=False)
+def _set_byte(data: bytes, index: int, value: int) -> bytes:
+    _get_byte(data, index)
+    return data[:index] + bytes([value % 256]) + data[index + 1 :]
+
+
+@function("int8send(int8) -> bytea", is_storable=False)
+def _int8send(value: int) -> bytes:
+    return value.to_bytes(8, signed=True)
+
+
 def _parse_bytes(text: str) -> bytes:
     return _decode(text[2:], "hex") if text.startswith("\\x") else _decode(text, "escape")
 
@@ -121,6 +132,7 @@ def _parse_uuid(text: str) -> str:
     return digits.replace("-", "").lower()
 
 
+declare("uuid_send(uuid) -> bytea", "unhex({0})")
 for _name in ("text", "bytea"):
     declare(f"md5({_name}) -> text", "pg_encode(pg_digest({0}, 'md5'), 'hex')")
 for _name in _HASHES[2:]:

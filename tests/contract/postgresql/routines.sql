@@ -48,6 +48,11 @@ SELECT * FROM log
 !DO $$ BEGIN PERFORM missing(); END $$
 !DO $$ BEGIN EXECUTE 'PRAGMA foreign_keys = OFF'; END $$
 ?DO $$ BEGIN CREATE SCHEMA other; EXCEPTION WHEN OTHERS THEN END $$
+CREATE FUNCTION is_glad(m mood) RETURNS bool RETURN m > 'sad'
+SELECT is_glad('glad')
+!SELECT is_glad('mad')
+!DROP TYPE mood
+?ALTER TYPE mood RENAME TO temper
 BEGIN READ ONLY
 DO $$ BEGIN PERFORM 1 FROM item; END $$
 !DO $$ BEGIN DELETE FROM item; END $$
@@ -82,6 +87,7 @@ INSERT INTO item (n) VALUES (note('x')) RETURNING n
 CREATE FUNCTION nothing() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM note('void'); END $$
 CREATE FUNCTION less() RETURNS void LANGUAGE sql AS $$ DELETE FROM log WHERE id = 1 $$
 CREATE FUNCTION no_number() RETURNS int LANGUAGE sql AS 'SELECT NULL::int'
+!CREATE FUNCTION a_day() RETURNS date RETURN '2020-01-01'
 SELECT nothing(), less(), no_number()
 SELECT * FROM log ORDER BY id
 SELECT * FROM item ORDER BY id
@@ -98,6 +104,20 @@ CREATE OR REPLACE FUNCTION fact(k int) RETURNS bigint LANGUAGE plpgsql AS 'BEGIN
 !DROP FUNCTION fact(text)
 DROP FUNCTION IF EXISTS fact(integer), missing(int)
 !SELECT fact(1)
+
+-- what generators of ids use
+CREATE EXTENSION pgcrypto
+CREATE FUNCTION bits(g int) RETURNS int LANGUAGE sql AS $$ SELECT (B'101' || g::bit(3) || b'01')::bit(8)::int $$
+SELECT g, bits(g), CAST(g::bit(9)::bit(4) AS bigint), (g::int8::bit(2) || 1::bit(1))::bit(31)::int FROM generate_series(-300, 300, 37) g
+SELECT set_byte(int8send(-2), 1, 300), uuid_send(md5('a')::uuid), length(gen_random_bytes(5)), gen_random_bytes(9) = gen_random_bytes(9)
+!SELECT set_byte('a', 1, 1)
+!SELECT gen_random_bytes(0)
+?SELECT 5::bit(3)
+?SELECT '101'::bit(3)::int
+INSERT INTO item (n) VALUES (1), (1), (2)
+WITH batch AS (SELECT ctid FROM item ORDER BY id LIMIT 2) UPDATE item SET n = 7 FROM batch WHERE batch.ctid = item.ctid
+DELETE FROM item WHERE ctid IN (SELECT ctid FROM item WHERE n = 2) RETURNING id
+?SELECT ctid FROM item
 
 -- what is refused when it is defined
 CREATE FUNCTION one() RETURNS int IMMUTABLE RETURN 1
@@ -231,3 +251,51 @@ DROP TRIGGER IF EXISTS u ON missing
 INSERT INTO log DEFAULT VALUES
 DROP FUNCTION say CASCADE
 INSERT INTO log DEFAULT VALUES
+
+-- variables in all places
+INSERT INTO item (name, n) VALUES ('ab', 1), ('Ac', 2), ('b', 2)
+CREATE INDEX ON item (lower(name))
+DO $$ DECLARE k int := 2; p text := 'a%'; ids int[] := '{1,3}'; j jsonb := '{"a": [1]}'; r record; c char(3) := 'a'; z float4 := 0.1; BEGIN
+  FOR r IN SELECT n + k AS m, count(*), lag(count(*), k - 1) OVER (ORDER BY n + k), string_agg(name, p ORDER BY id) FROM item
+  WHERE lower(name) LIKE p OR id = ANY(ids) GROUP BY n + k HAVING count(*) <= k ORDER BY k, 1 LOOP RAISE NOTICE '%', r; END LOOP;
+  FOR r IN SELECT DISTINCT ON (n) n, k, p AS k2 FROM item, unnest(ids) u ORDER BY n OFFSET k - 1 LOOP RAISE NOTICE '% %', r.k, r; END LOOP;
+  FOR r IN WITH RECURSIVE s (i) AS (SELECT k UNION ALL SELECT i + k FROM s WHERE i < 5) SELECT i AS k FROM s ORDER BY k DESC LOOP RAISE NOTICE '%', r; END LOOP;
+  RAISE NOTICE '% % % % [%] % %', j ? 'a', ids[k], ids[1:k], j -> 'a' -> 0, c, z, c || 'x'; ids := ids || k; ids := ARRAY[]::int[]; ids := '{}';
+  FOR i IN 1..coalesce(array_length(ids, 1), 0) LOOP END LOOP; k := count(*) FROM item; j := jsonb_set(j, '{b}', to_jsonb(k)); p := j; j := p;
+  RAISE NOTICE E'% \'%', j, $x$a..b;$x$; END $$
+?DO $$ DECLARE k int := 1; BEGIN PERFORM sum(n) OVER (ORDER BY id ROWS k PRECEDING) FROM item; END $$
+DO $$ DECLARE r record; BEGIN SELECT 1 AS a, 2 AS a INTO r; RAISE NOTICE '% %', r.a, r; END $$
+CREATE FUNCTION price(k int) RETURNS int LANGUAGE sql AS 'SELECT count(*) FROM item WHERE price IS NULL AND n = price.k'
+SELECT price(2)
+DO $$ DECLARE name2 item; BEGIN RAISE NOTICE '% % %', name2, name2::text IS NULL, jsonb_build_object('a', name2); END $$
+SET TIME ZONE 'Europe/Berlin'
+DO $$ DECLARE a timestamptz := '2020-06-01 00:30'; d date := a; t text := a; s timestamp := a; b timestamptz := statement_timestamp();
+  BEGIN PERFORM pg_sleep(0.002); RAISE NOTICE '% % % % %', a, d, t, s, b = statement_timestamp(); END $$
+CREATE SEQUENCE s
+CREATE FUNCTION number() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN 'n' || nextval('s'); END $$
+SELECT number(), number() FROM item
+UPDATE item SET name = number() RETURNING name
+SELECT x, x FROM (SELECT number() AS x) q
+DO $$ BEGIN RAISE NOTICE '% %', nextval('s'), number(); BEGIN PERFORM set_config('a.b', 'c', false); RAISE 'x'; EXCEPTION WHEN OTHERS THEN END;
+  RAISE NOTICE '%', coalesce(current_setting('a.b', true), ''); END $$
+CREATE FUNCTION own_id() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN new.id := nextval('log_id_seq');
+  new.what := concat(TG_RELID::regclass, row_to_json(new), jsonb_build_array(old), 'x' = ANY(TG_ARGV)); RETURN new; END $$
+CREATE TRIGGER t BEFORE INSERT ON log FOR EACH ROW EXECUTE FUNCTION own_id('x')
+INSERT INTO log (what) VALUES ('a'), ('b') RETURNING *
+CREATE TABLE numbered (id int PRIMARY KEY, a bigint DEFAULT nextval('s'), b uuid DEFAULT gen_random_uuid(), c numeric DEFAULT 1.50, d text DEFAULT 5)
+CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN new.d := new.d || new.c; RETURN new; END $$
+CREATE TRIGGER t BEFORE INSERT OR UPDATE ON numbered FOR EACH ROW EXECUTE FUNCTION same()
+INSERT INTO numbered (id) SELECT id FROM item ORDER BY id DESC RETURNING id, a, c, d
+SELECT count(DISTINCT b) FROM numbered
+!INSERT INTO numbered (a) VALUES (1)
+UPDATE numbered SET c = 1.500 FROM item LEFT JOIN log ON false WHERE numbered.id = 1 RETURNING c, d, log.id
+UPDATE numbered SET c = q.m FROM (SELECT max(n) AS m FROM item GROUP BY n) q WHERE id = q.m
+UPDATE numbered SET c = v.x FROM (VALUES (1, 2)) v (i, x) WHERE id = v.i AND id IN (SELECT id FROM numbered FOR UPDATE SKIP LOCKED)
+UPDATE numbered SET c = greatest(id, 2), a = nextval('s') FROM unnest(ARRAY[1, 2]) u WHERE id = u RETURNING a, c
+SELECT id, c, d FROM numbered ORDER BY id
+
+-- the catalog
+CREATE CONSTRAINT TRIGGER "T" AFTER UPDATE OF n OR DELETE ON item DEFERRABLE FOR EACH ROW EXECUTE FUNCTION tell(1)
+COMMENT ON TRIGGER "T" ON item IS 'a hash'
+SELECT tgname, tgrelid::regclass::text, tgenabled, tgtype, obj_description(oid), pg_get_triggerdef(oid) FROM pg_trigger
+SELECT proname, prosrc, provolatile FROM pg_proc WHERE oid IN (SELECT tgfoid FROM pg_trigger)

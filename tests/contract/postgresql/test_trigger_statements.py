@@ -43,6 +43,25 @@ CASES = [
     ("DELETE FROM chain", {"AFTER DELETE ON chain": f"DELETE FROM tree WHERE id = 1; {COUNT}"}),
     ("DELETE FROM tree WHERE id < 3 RETURNING id", {"AFTER DELETE ON tree": ONCE}),
     ("DELETE FROM tree WHERE id = 4", {"AFTER DELETE ON tree": COUNT}),
+    ("DELETE FROM tree WHERE id = 1", {"AFTER DELETE ON tree": COUNT}),
+    ("DELETE FROM tree WHERE id IN (1, 2, 4) RETURNING id", {"AFTER DELETE ON tree": COUNT}),
+    ("DELETE FROM tree WHERE id < 3", {"AFTER DELETE ON tree": f"{COUNT}; {ONCE}", "BEFORE DELETE ON tree": ONCE}),
+    (MOVE, {"AFTER UPDATE OF id ON tree": "INSERT INTO log SELECT sum(up) * old.id + new.id FROM tree"}),
+    ("UPDATE tree SET id = -id, n = up", {"AFTER UPDATE ON tree": "INSERT INTO log SELECT sum(up) FROM tree"}),
+    (FIRE, {EVENT: f"DELETE FROM tree WHERE id <= new.id + 1; {COUNT}", "AFTER DELETE ON tree": COUNT}),
+    ("INSERT INTO tree VALUES (3)", {"BEFORE INSERT ON tree": "DELETE FROM tree WHERE id < 3"}),
+    (FIRE, {EVENT: f"{TWICE} WHERE counts.n > 5"}),
+    (FIRE, {EVENT: f"{ONCE} WHERE counts.n > 5"}),
+    (FIRE, {EVENT: f"{ONCE}; {TWICE} WHERE counts.n > 5"}),
+    (FIRE, {EVENT: f"{ONCE}; {TWICE} WHERE counts.n = 1"}),
+    (FIRE, {EVENT: f"{TWICE} WHERE false", "AFTER INSERT ON counts": "UPDATE counts SET n = 7 WHERE id = 9"}),
+    (
+        UPSERT.format("VALUES (7, 1), (2, 1)"),
+        {
+            "AFTER INSERT ON counts": "INSERT INTO log VALUES (1)",
+            "AFTER INSERT ON log": "INSERT INTO events VALUES (1), (2) ON CONFLICT (id) DO UPDATE SET id = 0 WHERE false",
+        },
+    ),
     ("INSERT INTO shown VALUES (1)", {"INSTEAD OF INSERT ON shown": TWICE}),
 ]
 
@@ -55,7 +74,7 @@ def compare(postgresql, schema, triggers, statements, tables):
             head = f"CREATE TRIGGER t{number} {event} FOR EACH ROW"
             sql.execute(f"{head} BEGIN {body}; END")
             postgresql.execute(f"""CREATE OR REPLACE FUNCTION f{number}() RETURNS trigger LANGUAGE plpgsql
-                AS $$BEGIN {body}; RETURN new; END$$; {head} EXECUTE FUNCTION f{number}()""")
+                AS $$BEGIN {body}; RETURN coalesce(new, old); END$$; {head} EXECUTE FUNCTION f{number}()""")
         assert outcome(sql, statements, tables) == outcome(postgresql, statements, tables)
 
 

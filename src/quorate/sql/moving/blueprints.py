@@ -99,28 +99,28 @@ class Blueprint:
 
     def add_function(self, name: str, text: str, comment: str | None) -> None:
         """Add a function."""
-        if comment:
-            text += f"; COMMENT ON FUNCTION {quoted(name)} IS {literal(comment)}"
         self.after_tables.append(Definition(f"{name}()", f"function {name}", text))
+        self._add_comment(f"{name}()", f"FUNCTION {quoted(name)}", comment)
 
     def add_trigger(self, table: str, name: str, text: str, state: str, comment: str | None) -> None:
         """Add a trigger. django-pgtrigger recognizes its own by their comments."""
+        self.after_tables.append(Definition(table, f"trigger {name} of {table}", text))
+        self._add_comment(table, f"TRIGGER {quoted(name)} ON {quoted(table)}", comment)
         if state != "O":
             switch = next(one for one, own in SWITCHES.items() if own == state)
-            text += f"; ALTER TABLE {quoted(table)} {switch} {quoted(name)}"
-        if comment:
-            text += f"; COMMENT ON TRIGGER {quoted(name)} ON {quoted(table)} IS {literal(comment)}"
-        self.after_tables.append(Definition(table, f"trigger {name} of {table}", text))
+            statement = f"ALTER TABLE {quoted(table)} {switch} {quoted(name)}"
+            self.after_tables.append(Definition(table, f"state of trigger {name} of {table}", statement))
+
+    def _add_comment(self, owner: str, what: str, text: str | None) -> None:
+        if text:
+            self.after_tables.append(Definition(owner, f"comment on {what}", f"COMMENT ON {what} IS {literal(text)}"))
 
     def add_table(self, table: TableDefinition) -> None:
         """Add a table with its comments."""
         self.tables[table.name] = table
         comments = {f"COLUMN {quoted(table.name)}.{quoted(one.name)}": one.comment for one in table.columns}
         for what, text in {f"TABLE {quoted(table.name)}": table.comment, **comments}.items():
-            if text:
-                self.after_tables.append(
-                    Definition(table.name, f"comment on {what}", f"COMMENT ON {what} IS {literal(text)}")
-                )
+            self._add_comment(table.name, what, text)
 
     def positions_in(self, target: "Blueprint") -> Iterator[tuple[tuple[str, str] | None, SequenceRow]]:
         """Yield the sequences of the target with the positions that they have here, each after its column if any."""

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.ascii_letters import ascii_call
+from quorate.sql.typed.bit_strings import BITS, refused_bits
 from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role, volatility_of
 from quorate.sql.typed.fast.aggregates import fast_aggregate
@@ -231,6 +232,8 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
     elif is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith(("st_", "postgis_")) or name == "pg_notify":
             raise needs_postgresql(f"the function {name}")
+        if name == BITS:
+            raise refused_bits()
         if name in _OF_BOTH:
             raise unsupported(f"the function {name}", f"use {_OF_BOTH[name]}")
         value = Value(f"{quoted(name)}({', '.join(map(_for_sqlite, arguments))})", DYNAMIC)

@@ -7,7 +7,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan, compile_change
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.columns import wants_fast_forms
-from quorate.sql.typed.namespaces import Source
+from quorate.sql.typed.namespaces import ROW_PLACE, Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
@@ -94,6 +94,8 @@ def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects)
         skipped, query = (), ""
         steps = None
     refuse_rows(columns)
+    if any(one.name == ROW_PLACE for one in columns) and _uses_row_place(unit):
+        raise unsupported("ctid as a column of a result", "use the primary key")
     shown = [
         TypedColumn(
             one.name,
@@ -109,6 +111,11 @@ def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects)
     return _unmarked(text, shown, unit)._replace(
         skipped=skipped, source=_unmarked(query, [], unit) if query else None, steps=steps
     )
+
+
+def _uses_row_place(unit: Unit) -> bool:
+    references = (one for one in unit.facts.find(unit.tree, Role.COLUMN) if getattr(one, "column", "") == ROW_PLACE)
+    return any(origin.place is None for one in references for origin in unit.facts.mark(one).origins)
 
 
 def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:

@@ -4,6 +4,7 @@ The driver may run a write several times. Each run gets the results of the first
 """
 
 import asyncio
+import os
 import sqlite3
 import uuid
 import weakref
@@ -58,6 +59,17 @@ def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
     return next((table for table, key in keys if chosen_name(table, [key], "seq") == sequence), None)
 
 
+def _random_bytes(count: int) -> bytes:
+    if not 1 <= count <= 1024:
+        raise sql_error("39000", f"the number of random bytes must be from 1 to 1024, got {count}")
+    return os.urandom(count)
+
+
+def _is_typed_statement(driver: Callable[[], Driver | None]) -> bool:
+    """Return whether the running statement was compiled, or is one that a commit repeats."""
+    return (found := driver()) is not None and (found.space.expected_schema is not None or found.calls.is_replaying)
+
+
 def _required(driver: Callable[[], Driver | None], what: str) -> Driver:
     if (found := driver()) is None:
         raise sql_error("0A000", f"{what} need a connection with an isolation level")
@@ -81,7 +93,6 @@ class ConnectionFunctions:
         connect: Callable[[], sqlite3.Connection],
     ) -> None:
         self.locks = AdvisoryLocks(session)
-        self.routines = RoutineState(engine)
         self.row_notes = RowNotes(engine)
         self.copied_rows = CopiedRows()
         engine.create_scalar_function("quorate_copied", self.copied_rows.value, 2, flags=apsw.SQLITE_DIRECTONLY)
@@ -91,6 +102,7 @@ class ConnectionFunctions:
             connect,
         )
         self._driver: Callable[[], Driver | None] = type(None) if driver is None else weakref.ref(driver)
+        self.routines = RoutineState(engine, partial(_is_typed_statement, self._driver))
         self.has_cluster_time = False
         self._statement_start: LocalMoment | None = None
         self._transaction_start: LocalMoment | None = None
@@ -128,6 +140,7 @@ class ConnectionFunctions:
         volatile: dict[str, Callable[..., Any]] = {
             "pg_clock_time": self._time,
             "pg_random_uuid": lambda: uuid.uuid4().hex,  # noqa: TID251  (applications use them as secrets)
+            "pg_random_bytes": _random_bytes,
             "pg_nextval": self._step,
             "pg_setval": lambda name, value, is_called=1: self._step(name, value, is_called),
             "pg_currval": lambda *name: self.last_values.get(*[Reader(one).table_name() for one in name]),
@@ -324,6 +337,8 @@ class ConnectionFunctions:
         if not self._has_locked("sqlite_sequence"):
             raise NeedsTurnError
         value, is_called = position or (lowest_new_id(self._engine, Schema(self._engine).table(self._engine, table)), 1)
+        if not position:
+            value = max(value, self.routines.reserved_ids.get(table, 0) + 1)
         last_row = self._engine.last_insert_rowid()
         sequences.set_last_id(self._run_here, table, value - (not is_called))
         self._engine.set_last_insert_rowid(last_row)

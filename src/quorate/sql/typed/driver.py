@@ -104,8 +104,6 @@ class TypedDriver:
         self._shown_catalog = lambda: weak._shown().catalog
         self._advisory_locks = driver.companion.locks
         self._repeating = driver.companion.repeating
-        self._routine_state = driver.companion.routines
-        self._routine_state.caller = weakref.WeakMethod(self.routines)
         # The schema with the definitions that no other connection sees.
         self._own: TypedSchema | None = None
 
@@ -438,7 +436,8 @@ class TypedDriver:
 
     def routines(self) -> RoutineRuntime:
         """Return what runs functions and triggers. SQLite's calls of stored functions now come to this connection."""
-        self._routine_state.caller = weakref.WeakMethod(self.routines)
+        self._functions.shown_catalog = self._shown_catalog
+        self._functions.routines.caller = weakref.WeakMethod(self.routines)
         return RoutineRuntime(self)
 
     def _before_routine(self) -> None:

@@ -172,8 +172,11 @@ def _with_triggers(effects: Effects, first: _Event, catalog: Catalog) -> Effects
             acts_late = acts_late or _depend_on_timing(_actions(_Event(one.table, one.updated), catalog))
             if one.upserts_several_rows and (table := catalog.describe(one.table)) and _rowid_name(table):
                 upserted.add(one.table)
-    if acts_late and any(_needs_actions_at_once(body, event, catalog) for _, body, event in fired):
-        acts_late = False
+    if acts_late and any(_depends_on_actions(body, event, catalog) for _, body, event in fired):
+        if any(body.may_fail_halfway for _, body, _ in fired):  # only SQLite has that, so its rules apply
+            acts_late = False
+        else:
+            effects = effects._replace(triggers_wait=True)
     triggers = tuple({entry: None for entry, _, _ in fired}) if acts_late or upserted else ()
     return effects._replace(acts_late=acts_late, triggers=triggers, upserted_by_triggers=frozenset(upserted))
 
@@ -198,7 +201,7 @@ def _may_fire(body: TriggerBody, event: _Event) -> bool:
     return body.verb == "insert" or (body.verb == "update" and bool(event.updated))
 
 
-def _needs_actions_at_once(body: TriggerBody, event: _Event, catalog: Catalog) -> bool:
+def _depends_on_actions(body: TriggerBody, event: _Event, catalog: Catalog) -> bool:
     """Return whether a trigger, which SQLite runs with each row, relies on actions that would come too late.
 
     In both systems, AFTER sees the actions of its row, and a row sees those of the statements of BEFORE.

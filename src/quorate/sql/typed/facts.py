@@ -35,7 +35,7 @@ class Role(Flag):
 
 
 _VOLATILE: Final = {
-    **dict.fromkeys(("random", "gen_random_uuid", "uuid_generate_v4"), Role.RANDOM),
+    **dict.fromkeys(("random", "gen_random_bytes", "gen_random_uuid", "uuid_generate_v4"), Role.RANDOM),
     **dict.fromkeys(("clock_timestamp", "currval", "lastval"), Role.READING),
     **dict.fromkeys(("nextval", "setval", "set_config", "set_limit", "pg_sleep"), Role.EFFECT),
 }

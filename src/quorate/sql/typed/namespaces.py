@@ -12,6 +12,9 @@ from quorate.sql.typed.relations import Relation
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
 from quorate.sqlvalues import DYNAMIC, INT8
 
+ROW_PLACE = "ctid"
+"""Statements use it to find a row again, for which the rowid serves as well."""
+
 
 class Origin(NamedTuple):
     """A column of a source. A hidden one has no place."""
@@ -39,6 +42,8 @@ class Source:
         self.is_optional = self.needs_name = False
         # The conditions of the outer joins that show its rows only where they match.
         self.join_conditions: list[nodes.Term] = []
+        # Whether it is a variable whose whole row is NULL, as OLD is in an insert.
+        self.is_null = False
         # Its place among the sources of its query, and what FROM says about it.
         self.number = 0
         self.item: nodes.FromItem | None = None
@@ -65,6 +70,8 @@ class Source:
         """Return the rowid, or what may be a hidden column of a virtual table."""
         if self.relation is None:
             return []
+        if name == ROW_PLACE and self.relation.is_typed and not self.relation.query:
+            return [one._replace(value=one.value._replace(name=name)) for one in self.hidden("_rowid_")]
         may_be_virtual = not self.relation.is_typed and all(one.type == DYNAMIC for one in self.columns)
         if name not in ROWID_NAMES and not may_be_virtual:
             return []

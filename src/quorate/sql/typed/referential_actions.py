@@ -5,7 +5,8 @@ in turn. Unlike SQLite's recursion, which ends after 1,000 levels, the queue all
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 import apsw
@@ -62,8 +63,8 @@ class KeyLink:
         return f"UPDATE OR ABORT {quoted(self.key.child)} SET {assignment} WHERE {self._has_old_values(names)}"
 
 
-RemovedKeys: TypeAlias = deque[tuple[KeyLink, Values, Values | None]]
-"""The old values of each parent, and its new ones unless it was deleted."""
+RemovedKeys: TypeAlias = deque[Callable[[], None]]
+"""What follows the last row of a statement: the action for each removed key, and the triggers that wait for those."""
 
 
 class _TableLinks(NamedTuple):
@@ -130,7 +131,7 @@ class ActionQueue:
         links = self._links.of_table(update.table_name)
         if links.references or links.referrers:
             rows = (update.old, update.new)
-            removed.extend(links.removed_keys(*rows))
+            removed.extend(partial(self.act, *key) for key in links.removed_keys(*rows))
             self._in_doubt.update(dict.fromkeys(links.added_references(*rows)))
 
     def act(self, link: KeyLink, old: Values, new: Values | None) -> None:

@@ -137,6 +137,8 @@ class Effects(NamedTuple):
     # The triggers whose statements have to be followed, and the tables on which they upsert several rows.
     triggers: tuple[SchemaEntry, ...] = ()
     upserted_by_triggers: frozenset[str] = frozenset()
+    # Whether one of them depends on the late actions; see `trigger_stand_ins.py`.
+    triggers_wait: bool = False
 
 
 class Relations(Protocol):

@@ -1,5 +1,6 @@
 """The functions by which the steps of one write pass rows to each other. See `steps.py`."""
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import apsw
@@ -20,6 +21,8 @@ NOTED_NUMBERS: Final = "quorate_noted_numbers"
 """Takes the name of a list, and returns the numbers of its rows as JSON."""
 NOTED_VALUE: Final = "quorate_noted_value"
 """Takes the name of a list, the number of a row and a place in that row."""
+REPORT: Final = "quorate_report"
+"""Passes its arguments to `RowNotes.on_report`."""
 RESULT: Final = "quorate_result"
 """The list of the rows that RETURNING is computed for."""
 
@@ -42,10 +45,12 @@ class RowNotes:
         self.written: dict[int, int] = {}
         self.matches: dict[int, Values] = {}
         self.lists: dict[str, list[Values]] = {}
+        self.on_report: Callable[..., None] | None = None
         functions: dict[str, Any] = {
             IS_UNTOUCHED: self._is_untouched,
             DUPLICATE_ID: _fail_for_duplicate,
             NOTE_MATCH: self._note_match,
+            REPORT: lambda *values: self.on_report and self.on_report(*values),
             NOTE_ROW: self._note_row,
             NOTED_NUMBERS: lambda name: str(list(range(len(self.lists.get(name, ()))))),
             NOTED_VALUE: lambda name, number, place: self.lists[name][number][place],
@@ -63,6 +68,7 @@ class RowNotes:
         self.written = {}
         self.matches = {}
         self.lists = {}
+        self.on_report = None
 
     def _is_untouched(self, rowid: int) -> bool:
         if rowid in self.written:

@@ -171,6 +171,8 @@ class Unit:
         """Return the result of a constant expression as a literal."""
         if sql.isdigit() or _MARKED.fullmatch(sql):
             return sql
+        if MARK in self.inlined(sql, object):
+            raise unsupported("a variable in this place", "use a constant")
         with closing(apsw.Connection(":memory:")) as engine:
             library.install(engine)
             return literal(engine.execute(f"SELECT {self.inlined(sql, object)}").get)

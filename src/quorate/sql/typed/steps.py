@@ -23,8 +23,8 @@ from quorate.sql.typed.referential_actions import ActionQueue, SchemaLinks
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.trigger_bodies import body_of
 from quorate.sql.typed.trigger_runs import TriggerRuns
+from quorate.sql.typed.trigger_stand_ins import StandIns
 from quorate.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 
 _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
@@ -54,9 +54,10 @@ class SteppedWrite:
         """See `Steps`. After an error, nothing has changed."""
         inverse: list[RowChange] = []
         self._notes.clear()  # the driver may have tried the text alone, to find the rows that are in its way
+        stand_ins = StandIns(self._engine, self._notes, self._plan.effects)
         self._space.run("SAVEPOINT steps")
         try:
-            with self._collecting(inverse), self._acting_late():
+            with stand_ins.installed(), self._collecting(inverse), self._acting_late(stand_ins):
                 rows = self._engine.execute(text, parameters).fetchall()
                 count = self._engine.changes()
             if rows and self._plan.returning:
@@ -85,15 +86,15 @@ class SteppedWrite:
     # -- referential actions --------
 
     @contextmanager
-    def _acting_late(self) -> Iterator[None]:
+    def _acting_late(self, stand_ins: StandIns) -> Iterator[None]:
         if not (self._plan.effects.acts_late and self._space.has_foreign_keys):
-            with self._following(None):
+            with self._following(stand_ins, None):
                 yield
             return
         queue = ActionQueue(self._engine, self._links)
         self._engine.config(_FOREIGN_KEYS, 0)
         try:
-            with self._following(queue):
+            with self._following(stand_ins, queue):
                 yield
         finally:
             self._engine.config(_FOREIGN_KEYS, 1)
@@ -103,10 +104,11 @@ class SteppedWrite:
                 raise self._links.violation(key)
 
     @contextmanager
-    def _following(self, queue: ActionQueue | None) -> Iterator[None]:
+    def _following(self, stand_ins: StandIns, queue: ActionQueue | None) -> Iterator[None]:
         """Note the rows that the statement and its triggers write, and run their actions."""
         effects = self._plan.effects
-        runs = TriggerRuns(list(map(body_of, effects.triggers)), effects.upserted_by_triggers, queue)
+        runs = TriggerRuns(stand_ins, effects.upserted_by_triggers, queue)
+        self._notes.on_report = runs.on_report
 
         def note(update: apsw.PreUpdate) -> None:
             if not runs.is_acting:

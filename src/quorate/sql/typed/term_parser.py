@@ -5,6 +5,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.bit_strings import cast_to_bits, number_and_length
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
 from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, VECTOR_TYPES, SqlType, sql_error
@@ -195,7 +196,7 @@ class TermParser(Reader, ABC):
     def _suffix(self, left: Term) -> Term:
         word = self.expect("::", "collate", "at time zone", "[")
         if word == "::":
-            return self._cast(left)
+            return self._any_cast(left)
         if word == "collate":
             self.take("pg_catalog .")
             return nodes.Collate(left, self.name())
@@ -210,6 +211,16 @@ class TermParser(Reader, ABC):
                 is_slice = True
             self.expect("]")
         return Operation("array_slice", [left, *bounds]) if is_slice else Operation("subscript", [left, *bounds[1::2]])
+
+    def _any_cast(self, term: Term) -> Term:
+        if self.take("bit ("):
+            length = self.integer()
+            self.expect(")")
+            return cast_to_bits(term, length)
+        cast = self._cast(term)
+        if cast.type.name in ("int4", "int8") and isinstance(term, FunctionCall) and (bits := number_and_length(term)):
+            cast.term = bits[0]
+        return cast
 
     def _cast(self, term: Term) -> nodes.Cast:
         start, target = self.place, self.type()
@@ -357,7 +368,7 @@ class TermParser(Reader, ABC):
             return nodes.Subquery(self.query(), name)
         if name == "cast":
             term, _ = self.expression(), self.expect("as")
-            return self._cast(term)
+            return self._any_cast(term)
         if name == "row":
             return Operation(name, self.listed(self.expression))
         if name == "raise":

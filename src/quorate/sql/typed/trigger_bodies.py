@@ -21,7 +21,11 @@ class TriggerStatement(NamedTuple):
     updated: frozenset[str] | None
     # Whether it is typed, and has nothing like OR REPLACE, which only SQLite has.
     has_typed_rules: bool
+    is_insert: bool
     upserts_several_rows: bool
+    # If such an upsert has DO UPDATE with WHERE: the expressions after ON CONFLICT, and their condition.
+    guarded_key: str = ""
+    key_condition: str = "1"
 
 
 class TriggerBody(NamedTuple):
@@ -79,13 +83,22 @@ def _statement(tokens: Tokens, start: int, end: int, *, is_typed: bool) -> Trigg
     target = _target_place(tokens, start)
     assignments = tokens.find(("set",), start, end)
     is_upsert = tokens[start] == "insert" and assignments < end
-    return TriggerStatement(
+    statement = TriggerStatement(
         single_spaced(tokens.text(start, end)),
         "" if target is None else tokens.name(target),
         None if tokens[start] == "delete" else frozenset(_assigned_names(tokens, assignments, end)),
         has_typed_rules=is_typed and tokens[start] != "replace" and tokens[start + 1] != "or",
+        is_insert=tokens[start] in ("insert", "replace"),
         upserts_several_rows=is_upsert and tokens.find(("select", ","), start, assignments) < assignments,
     )
+    key = tokens.find(("conflict",), start, assignments) + 1
+    has_condition = tokens.find(("where",), assignments, end) < end
+    if not (statement.has_typed_rules and statement.upserts_several_rows and has_condition and tokens[key] == "("):
+        return statement
+    after_key = tokens.closing[key] + 1
+    if tokens[after_key] == "where":
+        statement = statement._replace(key_condition=tokens.text(after_key + 1, tokens.find(("do",), after_key)))
+    return statement._replace(guarded_key=tokens.text(key + 1, after_key - 1))
 
 
 def _assigned_names(tokens: Tokens, start: int, end: int) -> Iterator[str]:

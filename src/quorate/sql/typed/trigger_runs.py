@@ -6,8 +6,8 @@ or when a trigger starts that it cannot have fired.
 """
 
 from collections import deque
-from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import apsw
@@ -15,7 +15,8 @@ import apsw
 from quorate.sql.typed.referential_actions import ActionQueue, RemovedKeys
 from quorate.sql.typed.row_notes import affected_twice
 from quorate.sql.typed.trigger_bodies import TriggerBody, TriggerStatement, single_spaced
-from quorate.sqlcore import folded
+from quorate.sql.typed.trigger_stand_ins import CONFLICT, StandIns
+from quorate.sqlcore import Values, folded
 
 
 @dataclass
@@ -41,10 +42,14 @@ class _TriggerRun:
 class TriggerRuns:
     """Those of one write, and its actions. Without a queue, SQLite runs the actions."""
 
-    def __init__(self, bodies: Sequence[TriggerBody], upserted: frozenset[str], queue: ActionQueue | None) -> None:
+    def __init__(self, stand_ins: StandIns, upserted: frozenset[str], queue: ActionQueue | None) -> None:
         # Whether the changes are now those of an action. SQLite gives these the depth 0 too.
         self.is_acting = False
-        self._bodies = {single_spaced(f"TRIGGER {one.name}"): one for one in bodies}
+        self._bodies = {single_spaced(f"TRIGGER {one.name}"): one for one in stand_ins.bodies.values()}
+        self._stand_ins = stand_ins
+        # The waiting triggers of the latest row of each table, with their values; and those that are running.
+        self._fired: dict[str, dict[str, Values]] = {}
+        self._running: set[str] = set()
         self._upserted = upserted
         self._queue = queue
         # The innermost is the last.
@@ -88,6 +93,30 @@ class TriggerRuns:
             self._check_upsert(run, update)
         if self._queue is not None:
             self._queue.note(update, removed)
+        if (table := folded(update.table_name)) in self._stand_ins.waiting_tables:
+            self._fired[table] = {}
+            removed.append(partial(self._fire, self._fired[table]))
+
+    def on_report(self, kind: str, table: str, *values: Any) -> None:
+        """Handle the call of a temporary trigger."""
+        if kind == CONFLICT:
+            self._on_conflict(table, *values)
+        elif values[0] not in self._running:  # SQLite's triggers do not fire themselves
+            self._fired[table][values[0]] = values[1:]
+
+    def _on_conflict(self, table: str, text: str, rowid: int) -> None:
+        """A probe fires for each insert into its table. That belongs to the innermost statement which inserts there."""
+        runs = (one for one in reversed(self._runs) if one.writes(table))
+        run = next((one for one in runs if one.statement and one.statement.is_insert), None)
+        if run and run.statement and run.statement.text == text and rowid in run.rowids:
+            raise affected_twice()
+
+    def _fire(self, fired: dict[str, Values]) -> None:
+        for name in sorted(fired):
+            self._running.add(name)
+            self._stand_ins.fire(name, fired[name])
+            self._end_runs(0)
+            self._running.discard(name)
 
     def _run_of(self, update: apsw.PreUpdate) -> _TriggerRun | None:
         for run in reversed(self._runs):
@@ -122,7 +151,7 @@ class TriggerRuns:
 
     def _act(self, removed: RemovedKeys) -> None:
         """Run the actions of a statement that has ended. Each is a statement with triggers of its own."""
-        if self._queue is None or not removed:
+        if not removed:
             return
         outer = (self._runs, self._removed, self.is_acting)
         self._runs = []
@@ -131,7 +160,7 @@ class TriggerRuns:
         try:
             while removed:
                 self.check()
-                self._queue.act(*removed.popleft())
+                removed.popleft()()
                 self._end_runs(0)
         finally:
             self._runs, self._removed, self.is_acting = outer

@@ -51,7 +51,9 @@ def whole_row(star: nodes.Star, scope: Scope) -> Value:
             one._replace(name=own.name) for one, own in zip(fields, source.relation.columns.values(), strict=True)
         ]
     value = _record(fields)._replace(name=name)
-    if source.is_optional:
+    if source.is_null:
+        value = Value("NULL", RECORD, name=name)
+    elif source.is_optional:
         value = Value(f"iif({_is_missing(source, scope)}, NULL, {value.sql})", RECORD, name=name)
     return scope.bind(star, Visible(value, tuple(one.origins[0] for one in columns)), owner)
 

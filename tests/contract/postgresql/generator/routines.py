@@ -38,6 +38,14 @@ def assignment(scope, targets, _effect):
 
 
 @instruction.add(1)
+def bits(scope, *_):
+    dice = scope.dice
+    string = sql("B'{}' || CAST({} AS bit({}))", f"{dice.randint(0, 9):03b}", term(scope, "int"), dice.randint(1, 9))
+    number = sql("({})::bit({})::int", string, dice.randint(1, 12))
+    return sql("v_int := get_byte(set_byte(int8send({}), {}, v_int), 7)", number, dice.randint(4, 7))
+
+
+@instruction.add(1)
 def branches(scope, *rest):
     template = scope.dice.choice(
         ["IF ({}) THEN {} ELSIF ({}) THEN {} END IF", "CASE WHEN ({}) THEN {} WHEN ({}) THEN {} ELSE END CASE"]
@@ -83,7 +91,10 @@ def do_block(scope):
 def _update(scope, table):
     rows = scope.seeing(scope.own + columns_of(table))
     name = scope.dice.choice(list(table.columns)[3:])
-    return words(f"UPDATE {table.name} SET {name} =", term(rows, table.columns[name]), "WHERE", condition(rows))
+    found = condition(rows)
+    if scope.dice.chance(0.3):
+        found = sql("ctid IN (SELECT ctid FROM {} WHERE {})", table.name, found)
+    return words(f"UPDATE {table.name} SET {name} =", term(rows, table.columns[name]), "WHERE", found)
 
 
 def function_and_query(scope):

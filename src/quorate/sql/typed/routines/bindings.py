@@ -15,9 +15,8 @@ from quorate.sql.typed.routines.variables import Cell, TransitionTable, Variable
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
-from quorate.sqlvalues import FLOAT8, UNKNOWN, SqlType, sql_error
+from quorate.sqlvalues import FLOAT8, UNKNOWN, sql_error
 
-_AS_JSON: Final = {"to_jsonb": "jsonb", "to_json": "json", "row_to_json": "json"}
 # Unlike ROW(...), whole rows take two NULLs for equal.
 _ROW_COMPARISONS: Final = {"=": "is", "<>": "is not", "is": "is", "is not": "is not"}
 
@@ -28,6 +27,7 @@ class RowShape(NamedTuple):
     name: str
     columns: tuple[TypedColumn, ...]
     is_null: bool = False
+    is_label: bool = False
 
 
 class Bindings(NamedTuple):
@@ -60,7 +60,7 @@ def bind(
             values.append(variable.value)
         elif variable is not None:
             cells = [cell for field, cell in variable.cells.items() if None in used or field in used]
-            rows.append(RowShape(name, tuple([one.column for one in cells]), variable.is_null))
+            rows.append(RowShape(name, tuple([one.column for one in cells]), variable.is_null, variable.is_label))
             later_values += [one.value for one in cells]
     shapes = tuple(RowShape(name, one.columns) for name, one in tables.items() if name in fragment.tables)
     later_values += [tables[one.name].rows for one in shapes]
@@ -74,6 +74,7 @@ def add_variables(bindings: Bindings, scope: Scope, marks: Iterator[str]) -> Non
     for row in bindings.rows:
         source = Source(row.name, [value_of(one, next(marks)) for one in row.columns], qualifier=row.name)
         source.needs_name = True
+        source.is_null = row.is_null
         scope.add(source)
     for table in bindings.tables:
         columns = [_from_json(one, f"(value ->> {place})") for place, one in enumerate(table.columns)]
@@ -112,11 +113,17 @@ class WholeRows:
     """Replaces `NEW` and `NEW.*` by their fields."""
 
     def __init__(self, bindings: Bindings) -> None:
-        self._rows = {one.name: one for one in bindings.rows}
+        self._rows = {one.name: one for one in bindings.rows if not one.is_label}
 
     def expanded(self, tree: nodes.Query | nodes.Change) -> nodes.Query | nodes.Change:
         """Return a statement that has them only where the compiler knows whole rows."""
-        return rewritten(tree, self._changed) if self._rows else tree
+        if not self._rows:
+            return tree
+        for item in walk(tree):
+            if isinstance(item, nodes.FromItem):  # it hides a variable of its name
+                self._rows.pop(folded(item.alias or str(item.origin)), None)
+        changed: nodes.Query | nodes.Change = rewritten(tree, self._changed)
+        return changed
 
     def _shape(self, term: nodes.Term) -> RowShape | None:
         match term:
@@ -147,9 +154,6 @@ class WholeRows:
             case nodes.Operation(name, [left, right]) if name in _ROW_COMPARISONS:
                 if (first := self._shape(left)) and (second := self._shape(right)):
                     return self._compared(name, first, second)
-            case nodes.FunctionCall(name, [term]) if name in _AS_JSON:
-                if (shape := self._shape(term)) and shape.is_null:
-                    return nodes.Cast(nodes.Constant(None), SqlType(_AS_JSON[name]))
         return node
 
     def _compared(self, operator: str, *sides: RowShape) -> nodes.Term:

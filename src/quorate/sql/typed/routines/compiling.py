@@ -51,11 +51,15 @@ def compile_with_routines(
     add_variables(variables, scope, marks)
     calls = FunctionCalls(tree, catalog, marks)
     scope.unit.functions = calls
-    compiled = compile_in(scope, tree, effects_of(tree, catalog))
+    effects = effects_of(tree, catalog)
+    compiled = compile_in(scope, tree, effects)
     if bindings is not None:
         refuse_ambiguous(bindings, tree, scope)
     write = None
     if isinstance(tree, nodes.Change) and triggers_of(tree, catalog):
+        if effects.triggers:
+            what = f'this write, which fires trigger functions and also "{effects.triggers[0].name}",'
+            raise unsupported(what, "give that trigger a function too")
         write = plan_write(tree, scope, catalog, marks)
     if bindings is None and write is None and not calls.is_used:
         return compiled, None

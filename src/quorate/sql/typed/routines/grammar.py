@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+from quorate.sql.typed.bit_strings import without_bit_literals
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.conditions import OPTIONS, UNCAUGHT, code_of
@@ -43,7 +44,7 @@ _NESTING: Final = {"(": 1, "[": 1, ")": -1, "]": -1}
 @lru_cache(1024)
 def program_of(function: FunctionDefinition) -> Block:
     """Return the body of a function."""
-    statements = plain_statements(function.body)
+    statements = plain_statements(without_bit_literals(function.body))
     if function.language == "plpgsql":
         parser = _BodyParser(_with_spaced_ranges("; ".join(one.text for one in statements)), function)
         block = parser.block()

@@ -192,8 +192,10 @@ class Interpreter:
         except (sqlite3.Error, apsw.Error) as cause:
             error = services.site.translated(cause)
             code = getattr(error, "sqlstate", None) or ""
+            # PostgreSQL may have that function or syntax, so OTHERS must not hide that it is missing here.
+            may_be_ours = isinstance(cause, apsw.SQLError) or str(error).startswith("syntax error at")
             for handler in block.handlers:
-                if any(is_caught(code, one) for one in handler.codes):
+                if any(is_caught(code, one) for one in handler.codes if one or not may_be_ours):
                     return self._handle(handler, error, code)
             raise
 

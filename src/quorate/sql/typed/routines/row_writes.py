@@ -47,7 +47,7 @@ def hold_definition(services: Services, table: str) -> None:
         tx.space.finish_queries()
         if tx.branch is not None:
             tx.branch.lock({table: messages.WRITE})
-        elif not tx.has_turn and table not in tx.locks.held:
+        elif not tx.has_turn and not any(table in one.used for one in reversed(tx.uses)):
             tx.locks.ask(messages.LockRequest(keys={table: messages.SHARE}))
             tx.show_current()
 
@@ -56,12 +56,16 @@ def hold_definition(services: Services, table: str) -> None:
 
 def reserve_ids(services: Services, table: str, count: int) -> list[int]:
     """Return generated ids for rows that are not written yet."""
-    return services.driver.guarded("", partial(_reserve_ids, transaction_of(services), table, count))
+    reserved = services.state.reserved_ids
+    reserve = partial(_reserve_ids, transaction_of(services), table, count, reserved.get(table, 0))
+    ids = services.driver.guarded("", reserve)
+    reserved[table] = ids[-1]
+    return ids
 
 
-def _reserve_ids(tx: RowTransaction, table: str, count: int) -> list[int]:
+def _reserve_ids(tx: RowTransaction, table: str, count: int, last_id: int) -> list[int]:
     space = tx.space
-    lowest = lowest_new_id(space.engine, space.schema.table(space.engine, table))
+    lowest = max(lowest_new_id(space.engine, space.schema.table(space.engine, table)), last_id + 1)
     if tx.writes_pages:
         set_last_id(lambda *call: space.engine.execute(*call).fetchall(), table, lowest + count - 1)
         return list(range(lowest, lowest + count))

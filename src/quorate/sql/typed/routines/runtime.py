@@ -30,7 +30,7 @@ def argument_variables(
     cells = [Cell(column_for(one, catalog), value) for one, value in zip(function.arguments, values, strict=False)]
     named = {folded(one.column.name): one for one in cells if one.column.name}
     numbered = {f"${number}": one for number, one in enumerate(cells, 1)}
-    return {folded(function.name): RowVariable(named), **named, **numbered}
+    return {folded(function.name): RowVariable(named, is_label=True), **named, **numbered}
 
 
 class RoutineRuntime:

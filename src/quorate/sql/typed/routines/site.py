@@ -95,6 +95,8 @@ class Services:
                 yield
         finally:
             self.space.expected_schema = expected
+            if not self.state.trigger_depth:
+                self.state.reserved_ids.clear()
 
     def query(self, fragment: Fragment, bindings: Bindings, values: list[Any]) -> FragmentResult:
         """Run a query or a write."""

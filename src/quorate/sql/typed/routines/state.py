@@ -25,11 +25,14 @@ _LEVELS: Final = {"WARNING": logging.WARNING, "NOTICE": logging.INFO, "INFO": lo
 class RoutineState:
     """The engine refers to it, so it refers only weakly to a connection."""
 
-    def __init__(self, engine: apsw.Connection) -> None:
-        # A weak reference to `TypedDriver.routines`; None if the engine has never had a typed connection.
+    def __init__(self, engine: apsw.Connection, is_typed_statement: Callable[[], bool]) -> None:
+        self._is_typed_statement = is_typed_statement
+        # A weak reference to `TypedDriver.routines`; None until a routine has run.
         self.caller: Callable[[], Any] | None = None
         # The guards that may pass once, because the triggers of the row that is being written are taken care of.
         self.open_guards: set[str] = set()
+        # The last generated id of each table whose row is still in its BEFORE triggers.
+        self.reserved_ids: dict[str, int] = {}
         self.call_depth = 0
         self.trigger_depth = 0
         # Each gets what RAISE NOTICE, INFO and WARNING say.
@@ -63,7 +66,7 @@ class RoutineState:
     def _guard(self, name: str, is_fired: int) -> None:
         if name in self.open_guards:
             self.open_guards.remove(name)
-        elif is_fired or self.caller is None:  # with OR REPLACE, any write in SQLite's dialect may delete rows
+        elif is_fired or not self._is_typed_statement():  # with OR REPLACE, any other write may delete rows
             raise sql_error(
                 "0A000",
                 "this write reaches a table whose triggers call functions, and cannot run them; use a connection "

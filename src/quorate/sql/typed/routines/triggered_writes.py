@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed.facts import Role
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
@@ -199,7 +200,7 @@ class _TableWrite:
         self._changed = {verb: queue.changed(plan.table.name, verb) for verb in self._verbs}
         reaches = [own for some in self._triggers.values() for one in some for own in reaches_of(one, self._routines)]
         self._has_writing_trigger = any(one.writes for one in reaches)
-        is_watched = self._has_writing_trigger or any(one.tables for one in reaches)
+        is_watched = self._has_writing_trigger or any(one.tables or Role.EFFECT in one.volatility for one in reaches)
         self._batch_count = 1 if is_watched or plan.conflict_source else _BATCH_COUNT
         self._written: set[int] = set()
         self._returned: list[Any] = []

@@ -41,6 +41,8 @@ class RowVariable:
     cells: dict[str, Cell]
     is_null: bool = False
     is_record: bool = False
+    # Whether it is only the name of a function, which may stand before those of its arguments.
+    is_label: bool = False
 
     @classmethod
     def of(cls, columns: Iterable[TypedColumn], values: Sequence[Any] | None) -> "RowVariable":

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.routines.function_definitions import drop_functions
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.conversions import change_type, convert
 from quorate.sql.typed.schema.editor import Editor
@@ -89,8 +90,17 @@ def _columns(editor: Editor, kind: str, name: str) -> Iterator[tuple[str, Column
                 yield table.name, column
 
 
+def _function_with_type(editor: Editor, name: str) -> str:
+    functions = editor.catalog.routines.functions.values()
+    return next((one.name for one in functions for own in (*one.arguments, one.result) if own and own.enum == name), "")
+
+
 def drop_named(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
     """Drop a type, a collation or an extension."""
+    while kind == "type" and (function := _function_with_type(editor, name)):
+        if not cascades:
+            raise refuse_dependent(f'the type "{name}"', f"the function {function}")
+        drop_functions(editor, DefinitionParser(f"{quoted(function)} CASCADE"))
     _remove(editor, kind, name)
     for table, column in _columns(editor, kind, name):
         if not cascades:
@@ -114,6 +124,8 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
 
     action = parser.expect("rename to", "rename value", "add value if not exists", "add value")
     if action == "rename to":
+        if function := _function_with_type(editor, name):
+            raise unsupported(f"renaming a type that the function {function} takes or returns", "drop that first")
         name = parser.name()
     elif action == "rename value":
         place, _ = read_place(), parser.expect("to")
