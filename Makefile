@@ -26,7 +26,7 @@ $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
 # The core, the extra `demo`, the build backend, and all that they require. A test keeps the list exact.
 DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim django django-stubs-ext django-tasks editables \
   google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
-  pathspec pluggy pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
+  pathspec pluggy psycopg psycopg-binary pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
   sortedcontainers sqlparse tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
   xxhash
 

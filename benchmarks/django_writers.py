@@ -50,7 +50,7 @@ class DjangoBank:
 
     def __init__(self, url: str, row_count: int) -> None:
         self._accounts, self._entries = (model.objects.using(url) for model in _models())
-        database: dict[str, Any] = {"ENGINE": "quorate.django", "NAME": url}
+        database: dict[str, Any] = {"ENGINE": "quorate.django.postgresql", "NAME": url}
         if (parts := urlsplit(url)).scheme == "postgres":
             database = {"ENGINE": "django.db.backends.postgresql", "HOST": parts.hostname, "PORT": parts.port}
             database |= {"NAME": "postgres", "USER": parts.username}

@@ -100,7 +100,9 @@ async def compare_tasks(peers: Path | None, show: Callable[[str], None], *, node
         system = await start_cluster("quorate", stack, node_count=node_count)
         url = f"quorate://{system.door((await system.leader()).node or NodeId(1))}/app"
         projects = {"Quorate": _Project(stack)}
-        await projects["Quorate"].start(sys.executable, "quorate", {"ENGINE": "quorate.django", "NAME": url}, "")
+        await projects["Quorate"].start(
+            sys.executable, "quorate", {"ENGINE": "quorate.django.postgresql", "NAME": url}, ""
+        )
         if peers is not None:
             broker = f"redis://{(await start_cluster('redis', stack, node_count=1)).door(NodeId(1))}"
             _, database = await start_postgres(stack, node_count)

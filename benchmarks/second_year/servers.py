@@ -119,7 +119,7 @@ class Quorate(Server):
         return False
 
     def _database(self, port: int) -> dict[str, Any]:
-        return {"ENGINE": "quorate.django", "NAME": f"quorate://127.0.0.1:{port}/shop{self._url_options}"}
+        return {"ENGINE": "quorate.django.postgresql", "NAME": f"quorate://127.0.0.1:{port}/shop{self._url_options}"}
 
 
 class PostgreSQL(Server):

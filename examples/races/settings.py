@@ -8,7 +8,7 @@ ROOT_URLCONF = "market.views"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {
     "default": {
-        "ENGINE": "quorate.django",
+        "ENGINE": "quorate.django.postgresql",
         "NAME": os.environ.get("MARKET_DATABASE", "quorate:///market?directory=data"),
     }
 }

@@ -22,7 +22,7 @@ class Machine(Base):
 
 @pytest.fixture
 def engine(tmp_path):
-    engine = create_engine(f"quorate:///fleet?directory={tmp_path}")
+    engine = create_engine(f"postgresql+quorate:///fleet?directory={tmp_path}")
     Base.metadata.create_all(engine)
     with Session(engine) as session, session.begin():
         session.add(Machine(name="first"))

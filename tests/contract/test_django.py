@@ -89,8 +89,10 @@ def probe(data, tmp_path):
     return Project(PROBE, "settings", f"quorate:///app?directory={data}", tmp_path)
 
 
-def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(probe, data):
+@pytest.mark.parametrize("engine", ["quorate.django.postgresql", "quorate.django"])
+def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(probe, data, engine):
     """The checks are in `django_project/probe`. They empty their tables, caches and queues."""
+    probe.environment["PROBE_ENGINE"] = engine
     with quorate.sync.open(data) as db:
         with contextlib.closing(quorate.sql.open(db, "app")) as sql:
             sql.executescript("CREATE TABLE probe_row (id, value); INSERT INTO probe_row VALUES (1, 7)")

@@ -24,9 +24,14 @@ def db():
         yield opened
 
 
+@pytest.fixture(params=["postgresql+quorate://", "quorate://"])
+def scheme(request):
+    return request.param
+
+
 @pytest.fixture
-def sessions(db):
-    engine = sa.create_engine("quorate://", connect_args={"source": db, "name": "app"})
+def sessions(db, scheme):
+    engine = sa.create_engine(scheme, connect_args={"source": db, "name": "app"})
     Base.metadata.create_all(engine)
     yield sessionmaker(engine)
     engine.dispose()
@@ -72,11 +77,11 @@ def test_only_the_commits_of_the_attempt_that_succeeds_are_applied(db, sessions,
     assert (seen.get_nowait(), seen.empty()) == ([1, 2], True)
 
 
-def test_asynchronous_sessions_join_through_other_addresses_of_the_cluster(shared_cluster):
+def test_asynchronous_sessions_join_through_other_addresses_of_the_cluster(shared_cluster, scheme):
     address = shared_cluster.at.split(",")[0]
 
     async def main():
-        engine = create_async_engine(f"quorate://{address}/handlers?node={address}")
+        engine = create_async_engine(f"{scheme}{address}/handlers?node={address}")
         sessions = async_sessionmaker(engine)
         async with engine.begin() as connection:
             await connection.run_sync(Base.metadata.create_all)

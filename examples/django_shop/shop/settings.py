@@ -8,7 +8,7 @@ DATA = Path(__file__).resolve().parents[1] / "data"
 
 DATABASES = {
     "default": {
-        "ENGINE": "quorate.django",
+        "ENGINE": "quorate.django.postgresql",
         "NAME": os.environ.get("SHOP_DATABASE", f"quorate:///shop?directory={quote(str(DATA))}"),
     }
 }

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar, cast
 
 from django.db import close_old_connections, connections, transaction
 
+from quorate.django import internals
 from quorate.django.tickets.blocks import block_on_postgresql, is_in_transaction
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, running_loop, tickets
@@ -28,21 +29,12 @@ log = logging.getLogger("quorate.workers")
 T = TypeVar("T")
 
 _NOT_ASYNCHRONOUS: Final = "`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it"
-# The attributes of a DatabaseWrapper that describe its connection outside of a block.
-_OWN_STATE: Final = (
-    "connection",
-    "autocommit",
-    "close_at",
-    "errors_occurred",
-    "closed_in_transaction",
-    "needs_rollback",
-)
 
 
 def watch_blocks(blocks: Iterable[Any]) -> None:
     """Decide at each call what the objects of some decorators `atomic` do."""
     for block in blocks:
-        block._recreate_cm = functools.partial(_entered, block)  # what a ContextDecorator enters at each call
+        internals.replace_context(block, functools.partial(_entered, block))
 
 
 def _source_of(wrapper: Any) -> tickets.TicketSource | None:
@@ -104,7 +96,7 @@ def _declared_block(function: object, block: Any) -> Any:
     wrapper = transaction.get_connection(block.using)
     source = _source_of(wrapper)
     if source is None and not hasattr(wrapper, "_joining"):
-        reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django"'
+        reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django.postgresql"'
         if wrapper.vendor == "postgresql":
             reason = 'it has no tickets; add "quorate.django" to INSTALLED_APPS, give TASKS a LOCATION, and run migrate'
     elif not wrapper.settings_dict["AUTOCOMMIT"]:
@@ -158,7 +150,7 @@ def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool)
                 _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
         if decorators:
             with wrapper.wrap_database_errors:
-                _joined_sources.await_commits(wrapper.connection, decorators)
+                _joined_sources.await_commits(wrapper._database, decorators)
         with block:
             yield
             if is_outermost and wrapper._is_joined and not (wrapper.needs_rollback or wrapper.closed_in_transaction):
@@ -171,9 +163,9 @@ def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool)
 def _prepare_commit(wrapper: Any, decorators: list[str]) -> None:
     """Raise the error of a deferred constraint where Django would, so that only this block is undone."""
     with wrapper.wrap_database_errors:
-        if _joined_sources.may_violate_constraint(wrapper.connection):
+        if _joined_sources.may_violate_constraint(wrapper._database):
             wrapper.check_constraints()
-        _joined_sources.promise_commit(wrapper.connection, decorators)
+        _joined_sources.promise_commit(wrapper._database, decorators)
 
 
 @functools.cache
@@ -184,7 +176,7 @@ def _warn_once(text: str) -> None:
 @contextlib.contextmanager
 def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None]:
     def pass_on_hooks() -> None:
-        hooks, wrapper.run_on_commit = wrapper.run_on_commit, []
+        hooks = internals.swap_commit_hooks(wrapper, [])
         if hooks:
             attempt.tx._after_commit += (functools.partial(_run_hooks, wrapper.alias, hooks),)
 
@@ -197,7 +189,7 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
             type(wrapper).close(wrapper)
 
     replaced = {"run_and_clear_commit_hooks": pass_on_hooks, "on_commit": on_commit, "close": close, "_is_joined": True}
-    own = {name: getattr(wrapper, name) for name in _OWN_STATE}
+    own = {name: getattr(wrapper, name) for name in internals.CONNECTION_STATE}
     name = (wrapper, wrapper.settings_dict["NAME"])  # `connect` also prepares the wrapper, of which each thread has one
     vars(wrapper).update(replaced)
     try:
@@ -207,23 +199,24 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
                 wrapper.autocommit = True
             else:
                 wrapper.connect()
-        connection = wrapper.connection
+        connection = wrapper._database
         try:
             yield
-            _joined_sources.keep(attempt, name, connection, wrapper.close_at)
+            if not wrapper.closed_in_transaction:
+                _joined_sources.keep(attempt, name, connection, wrapper.connection, wrapper.close_at)
         finally:
             if connection.in_transaction:  # it was closed inside the block, which must undo its rows
                 connection.rollback()
     finally:
         for attribute in replaced:
             delattr(wrapper, attribute)
-        wrapper._forget_tasks()
+        wrapper.after_transaction()
         vars(wrapper).update(own)
 
 
 def _run_hooks(alias: str, hooks: list[Any]) -> None:
     try:
-        connections[alias].run_on_commit = hooks
+        internals.swap_commit_hooks(connections[alias], hooks)
         connections[alias].run_and_clear_commit_hooks()
     finally:
         close_old_connections()

@@ -40,7 +40,7 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
     def _catalog(self) -> _typed.Catalog:
         self.connection.ensure_connection()
         with self.connection.wrap_database_errors:
-            catalog: _typed.Catalog = self.connection.connection._catalog()
+            catalog: _typed.Catalog = self.connection._database._catalog()
         return catalog
 
     def describe(self, name: str) -> _typed.TableDefinition | None:

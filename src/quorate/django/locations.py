@@ -18,10 +18,12 @@ from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
+from django.db.utils import load_backend
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase
 from quorate.client import Database
 from quorate.common.slots import place_of
+from quorate.django import internals
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import QuorateError, UsageError
@@ -29,9 +31,10 @@ from quorate.kernel.processes import hooks
 from quorate.services import scopes
 from quorate.shutdown import closers
 from quorate.sql import parse_url, shared_client
+from quorate.sql.pgapi.options import url_of_parts, with_client_options
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
-"""Under this key the settings of a database keep the URL that the test runner has replaced."""
+"""Under this key the settings of a database keep the NAME that the test runner has replaced."""
 
 _SCHEME: Final = "quorate://"
 _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
@@ -168,9 +171,41 @@ def _with_login_of_environment(options: dict[str, Any]) -> dict[str, Any]:
     return found | options
 
 
+@functools.cache
+def _is_our_engine(engine: str) -> bool:
+    if engine.startswith(("quorate.", "django.")):
+        return engine.startswith("quorate.")
+    with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
+        return hasattr(load_backend(engine).DatabaseWrapper, "_join")
+    return False
+
+
+def database_url(settings: Mapping[str, Any], name: str = "") -> str:
+    """Return the URL for an entry of DATABASES, or for another NAME in it. Any other entry gives only that name."""
+    name = name or str(settings["NAME"])
+    options = settings.get("OPTIONS", {})
+    if is_url(name):
+        return with_client_options(name, options)
+    if not (settings.get("HOST") or "directory" in options) or not _is_our_engine(settings["ENGINE"]):
+        return name
+    try:
+        return with_client_options(url_of_parts(settings["HOST"] or "", settings["PORT"], name), options)
+    except UsageError as cause:
+        raise ImproperlyConfigured(f"HOST or PORT for Quorate is invalid: {cause}") from None
+
+
+def real_url(settings: Mapping[str, Any]) -> str:
+    """Like `database_url`, for the database that the test runner has replaced, if it has."""
+    return database_url(settings, settings.get(REAL_NAME, ""))
+
+
 def locate_database(settings: Mapping[str, Any]) -> Location:
     """Return the location of an entry in DATABASES. This starts an embedded store."""
-    return _locate(settings["NAME"], settings["USER"], settings["PASSWORD"])
+    if not is_url(url := database_url(settings)):
+        raise ImproperlyConfigured(
+            f"without a HOST, NAME must begin with {_SCHEME}; expected a URL like {_SCHEME}host:port/name"
+        )
+    return _locate(url, settings["USER"], settings["PASSWORD"])
 
 
 def _is_testing() -> bool:
@@ -179,7 +214,7 @@ def _is_testing() -> bool:
     Django's tutorial makes that call in a shell too. There the rows stay real, so their tasks must stay real as well.
     That needs evidence: the command `shell`, or an open connection to a real database. Any sign of tests overrules it.
     """
-    if not hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data"):
+    if not internals.has_test_environment():
         return False
     has_runner = "django.test.runner" in sys.modules or "_pytest" in sys.modules
     if has_runner or any(map(_has_no_real_rows, connections.settings.values())):
@@ -194,7 +229,7 @@ def _is_testing() -> bool:
 
 def _has_no_real_rows(settings: Mapping[str, Any]) -> bool:
     name = str(settings["NAME"])
-    if is_url(name):
+    if is_url(database_url(settings)):
         return bool(name != settings.get(REAL_NAME, name))
     return name == settings["TEST"]["NAME"] or name.startswith((TEST_DATABASE_PREFIX, "file:memorydb_"))
 
@@ -204,7 +239,7 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     if not _is_testing() or hooks.redirect(cluster):  # a simulated cluster has nothing real
         return None
     databases = [connections.settings[DEFAULT_DB_ALIAS], *connections.settings.values()]
-    urls = [one.get(REAL_NAME, one["NAME"]) for one in databases]
+    urls = list(map(real_url, databases))
     urls += [one.get("OPTIONS", {}).get("LOCATION") for one in getattr(project_settings, "TASKS", {}).values()]
     urls += [one.get("LOCATION") for one in project_settings.CACHES.values()]
     locations = map(locate_service, dict.fromkeys(filter(is_url, urls)))
@@ -212,7 +247,7 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     if not own:
         return None
     name = own[0].name
-    if not any(REAL_NAME in one and name_in(one["NAME"]) == name for one in databases):
+    if not any(REAL_NAME in one and name_in(database_url(one)) == name for one in databases):
         name = _temporary_name(own[0].url, os.getpid())
     return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)))
 
@@ -245,9 +280,9 @@ def locate_service(url: str) -> Location:
     """
     for alias in sorted(connections.settings, key=lambda alias: alias != DEFAULT_DB_ALIAS):
         settings = connections.settings[alias]
-        real = settings.get(REAL_NAME, settings["NAME"])
-        if is_url(real) and (not url or with_options(url, {}) == with_options(real, {})):
-            if settings["NAME"] == real and _is_testing():
+        real = real_url(settings)
+        if is_url(real) and (not url or _parse(url) == _parse(real)):
+            if database_url(settings) == real and _is_testing():
                 return _locate(real, settings["USER"], settings["PASSWORD"], is_for_tests=True)
             return locate_database(settings)
     if not url:
@@ -259,7 +294,7 @@ def locate_service(url: str) -> Location:
 
 def project_url() -> str | None:
     """Return "" if a database is in Quorate, or else the first LOCATION in TASKS; None if there is neither."""
-    if any(is_url(one["NAME"]) for one in connections.settings.values()):
+    if any(is_url(database_url(one)) for one in connections.settings.values()):
         return ""
     backends = getattr(project_settings, "TASKS", {})
     urls = (one.get("OPTIONS", {}).get("LOCATION") for one in (backends.get("default", {}), *backends.values()))

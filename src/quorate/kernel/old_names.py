@@ -76,7 +76,7 @@ MOVED_NAMES: Final = {
     "quorate.store.command": _moved("common.commands", "needs_format"),
     "quorate.store.commands.stream_arguments": _moved("common.stream_reads", "StreamRead read_keys stream_read"),
     "quorate.store.commands.transactions": _moved("common.commands", "Hold transaction transaction_body"),
-    "quorate.sql.alchemy.asynchronous": _moved("sql.alchemy.dialect", "AsyncDialect"),
+    "quorate.sql.alchemy.older.asynchronous": _moved("sql.alchemy.older.dialect", "AsyncDialect"),
 }
 """The same for names that work without a warning."""
 

@@ -5,7 +5,7 @@ import os
 from admin_settings import *  # noqa: F403
 
 URL = os.environ["PROBE_DATABASE"]
-DATABASES = {"default": {"ENGINE": "quorate.django", "NAME": URL}}
+DATABASES = {"default": {"ENGINE": "quorate.django.postgresql", "NAME": URL}}
 if "PROBE_POSTGRESQL" in os.environ:
     from psycopg.conninfo import conninfo_to_dict
 

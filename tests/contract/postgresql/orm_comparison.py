@@ -1,6 +1,7 @@
 """Runs generated programs of the ORM on both databases: QUORATE_URL POSTGRESQL_URL SEED COUNT. It prints differences."""
 
 import datetime as dt
+import os
 import random
 import re
 import sys
@@ -23,7 +24,7 @@ MAY_SKIP = re.compile(r"filter|exclude|Q\(|Coalesce|bulk_update").search
 
 def database_at(url):
     if not url.startswith("postgresql:"):
-        return {"ENGINE": "quorate.django", "NAME": url}
+        return {"ENGINE": os.environ.get("PROBE_ENGINE", "quorate.django.postgresql"), "NAME": url}
     options = {key.upper().removeprefix("DB"): value for key, value in conninfo_to_dict(url).items()}
     return {"ENGINE": "django.db.backends.postgresql", **options}
 

@@ -5,9 +5,21 @@ import sys
 
 import pytest
 
+from tests.contract.postgresql.server import new_database
+
+
+@pytest.fixture
+def postgresql_url():
+    with new_database() as url:
+        yield url
+
 
 @pytest.mark.slow
-def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(postgresql_url, tmp_path):
+@pytest.mark.parametrize("engine", ["quorate.django.postgresql", "quorate.django"])
+def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(
+    postgresql, postgresql_url, tmp_path, engine, monkeypatch
+):
+    monkeypatch.setenv("PROBE_ENGINE", engine)
     urls = [f"quorate:///app?directory={tmp_path}", postgresql_url]
     command = [sys.executable, "-m", "tests.contract.postgresql.cursor_comparison", *urls]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)

@@ -11,7 +11,11 @@ from tests.searches import search, sized
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", search(range(8), quick_count=1))
-def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path):
+@pytest.mark.parametrize(
+    "engine", ["quorate.django.postgresql", pytest.param("quorate.django", marks=pytest.mark.soak)]
+)
+def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path, engine, monkeypatch):
+    monkeypatch.setenv("PROBE_ENGINE", engine)
     count = sized(quick=500, soak=3_000)
     with new_database() as peer_url:
         command = [

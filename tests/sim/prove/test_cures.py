@@ -16,7 +16,7 @@ from quorate.lab.prove import race
     ],
 )
 def test_deletes_upserts_and_write_skew_are_cured_by_a_lock(tmp_path, write):
-    engine = create_engine(f"quorate:///cures?directory={tmp_path}")
+    engine = create_engine(f"postgresql+quorate:///cures?directory={tmp_path}")
     with engine.begin() as connection:
         connection.exec_driver_sql("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER)")
         connection.exec_driver_sql("INSERT INTO t VALUES (1, 1), (2, 1)")

@@ -1,1 +1,1 @@
-"""The backend whose `atomic()` blocks take turns. `quorate.django` extends it with row locks."""
+"""The oldest ENGINE, `quorate.django.db`. It has the SQL of SQLite, and its `atomic()` blocks take turns."""

@@ -10,26 +10,17 @@ from django.db.models.expressions import Col
 from django.utils.asyncio import async_unsafe
 
 import quorate.sql
-from quorate.api import connection_options
 from quorate.django.db import deferred_keys
-from quorate.django.db.client import DatabaseClient
-from quorate.django.db.creation import DatabaseCreation
 from quorate.django.db.schema import DatabaseSchemaEditor
-from quorate.django.locations import Location, locate_database
+from quorate.django.locations import database_url
+from quorate.django.postgresql.wrappers import ClusterWrapper, options_in
 from quorate.kernel.errors import UsageError
 from quorate.sql import _old_durations, dbapi
 from quorate.sqlcore import Tokens, quoted
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""
-_REMEDY: Final = 'set "ENGINE": "quorate.django"'
-
-
-def _options_in(url: str) -> dict[str, Any]:
-    options = connection_options(url)
-    if fixed := sorted(options.keys() & {"autocommit", "check_same_thread", "detect_types", "isolation_level"}):
-        raise UsageError(f"Django sets {fixed[0]} of a connection itself; remove it from NAME")
-    return options
+_REMEDY: Final = 'set "ENGINE": "quorate.django.postgresql"'
 
 
 class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
@@ -110,35 +101,28 @@ class _Introspection(sqlite.DatabaseIntrospection):
         return [one for one in super().get_table_list(cursor) if one.name != deferred_keys.TABLE]
 
 
-class DatabaseWrapper(sqlite.DatabaseWrapper):
+class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
     """A connection to a database in a cluster. Its `vendor` stays "sqlite", which selects the dialect."""
 
     Database = dbapi
-    client_class = DatabaseClient
-    creation_class = DatabaseCreation
     features_class = DatabaseFeatures
     introspection_class = _Introspection
     ops_class = _Operations
     SchemaEditorClass = DatabaseSchemaEditor
     transaction_mode: str | None
-    _is_joined = False  # whether its connection is on the transaction of a handler
     # A block that begins by reading could not write once another one has committed. So blocks take turns.
     _default_transaction_mode: str | None = "IMMEDIATE"
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # What the open transaction has enqueued, so that it can read it; and how much of that precedes each savepoint.
-        self.uncommitted_tasks: list[tuple[str, Any]] = []
-        self._task_counts: dict[str, int] = {}
         # The tables and columns of the durations that the next statement reads.
         self._durations: set[tuple[str, str]] = set()
         # The kinds and names of the indexes and triggers that a rebuild has kept, and Django's own backend would lose.
         self._survivors: set[tuple[str, str]] = set()
 
     @property
-    def location(self) -> Location:
-        """Where the database is."""
-        return locate_database(self.settings_dict)
+    def _database(self) -> Any:
+        return self.connection
 
     def get_connection_params(self) -> dict[str, Any]:
         """Return the keywords of `quorate.sql.open`."""
@@ -146,27 +130,23 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         del params["database"], params["uri"]
         self.transaction_mode = self.transaction_mode or self._default_transaction_mode
         try:
-            return self._keywords_of(_options_in(str(self.settings_dict["NAME"])), params)
+            return self._keywords_of(options_in(database_url(self.settings_dict)), params)
         except UsageError as cause:
             raise ImproperlyConfigured(f"DATABASES[{self.alias!r}] is invalid: {cause}") from None
 
     def _keywords_of(self, in_url: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
         if "isolation" in in_url | given:
-            raise UsageError('an isolation level needs "ENGINE": "quorate.django"')
+            raise UsageError('an isolation level needs "ENGINE": "quorate.django.postgresql"')
         return {"timeout": _TIMEOUT_S, **in_url, **given}
 
     @async_unsafe  # type: ignore[untyped-decorator]
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Open the database. All connections of a process share one client and one cache of pages."""
         connection = quorate.sql.open(self.location.url, **conn_params)
-        self._forget_tasks()
         self._prepare(connection)
         for command in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
             connection.execute(command).close()
         return connection
-
-    def _prepare(self, connection: Any) -> None:
-        sqlite.register_functions(connection)
 
     def create_cursor(self, name: str | None = None) -> Cursor:
         """Return a new cursor."""
@@ -180,31 +160,3 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             with self.cursor() as cursor:
                 return not cursor.execute("PRAGMA foreign_keys").fetchone()[0]
         return bool(super().disable_constraint_checking())
-
-    def _join(self, step: Any) -> None:
-        """Add the commands of a service to the open transaction, as in `start_in(connection, …)`."""
-        self.ensure_connection()
-        self.validate_no_broken_transaction()
-        with self.wrap_database_errors:
-            self.connection._join(step)
-
-    def _forget_tasks(self) -> None:
-        self.uncommitted_tasks.clear()
-        self._task_counts.clear()
-
-    def _commit(self) -> None:
-        super()._commit()
-        self._forget_tasks()
-
-    def _rollback(self) -> None:
-        self._forget_tasks()
-        super()._rollback()
-
-    def _savepoint(self, sid: str) -> None:
-        super()._savepoint(sid)
-        if self.uncommitted_tasks:
-            self._task_counts[sid] = len(self.uncommitted_tasks)
-
-    def _savepoint_rollback(self, sid: str) -> None:
-        super()._savepoint_rollback(sid)
-        del self.uncommitted_tasks[self._task_counts.get(sid, 0) :]

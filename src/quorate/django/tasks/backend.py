@@ -11,8 +11,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.crypto import get_random_string
 
 from quorate.client import Transaction
-from quorate.django.db.base import DatabaseWrapper
 from quorate.django.locations import Location, locate_service
+from quorate.django.postgresql.wrappers import ClusterWrapper
 from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
 from quorate.django.tasks.history import EndState, list_ended, position_of
 from quorate.django.tasks.records import (
@@ -59,7 +59,7 @@ def _open_transactions() -> list[Any]:
         one
         for one in connections.all(initialized_only=True)
         if one.in_atomic_block
-        or (isinstance(one, DatabaseWrapper) and one.connection and (one._is_joined or not one.autocommit))
+        or (isinstance(one, ClusterWrapper) and one.connection and (one._is_joined or not one.autocommit))
     ]
     return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
 
@@ -148,7 +148,7 @@ class QuorateBackend(BaseTaskBackend):
 
         transactions = _open_transactions()
         for connection in transactions:
-            if isinstance(connection, DatabaseWrapper) and connection.location.can_commit_queues_of(location):
+            if isinstance(connection, ClusterWrapper) and connection.location.can_commit_queues_of(location):
                 queue().put_in(connection, call, **options)
                 connection.uncommitted_tasks.append((call.id, progress))
                 return

@@ -13,6 +13,7 @@ from django.utils.module_loading import import_string
 
 from quorate.client import Transaction
 from quorate.common import queue_messages
+from quorate.django import internals
 from quorate.django.tasks.framework import InvalidTask, base
 from quorate.django.tasks.history import EndedTask, EndState, entry_key, position_of
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
@@ -152,5 +153,5 @@ def to_result(progress: Progress, status: str, backend: str) -> Any:
         worker_ids=list(progress.worker_ids),
     )
     value = decode(progress.value, Any, "the result of the task")
-    object.__setattr__(result, "_return_value", from_plain(task, RESULT, value, progress.exact))
+    internals.set_return_value(result, from_plain(task, RESULT, value, progress.exact))
     return result

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from django.db import InterfaceError, OperationalError, transaction
 
+from quorate.django import internals
 from quorate.django.tickets.outbox import run_on
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
@@ -74,8 +75,7 @@ class DjangoRows:
 
     def commit(self) -> None:
         """Commit, and keep the functions of `on_commit` for `close`."""
-        hooks = self._wrapper.run_on_commit
-        self._wrapper.run_on_commit = []
+        hooks = internals.swap_commit_hooks(self._wrapper, [])
         self._leave(None)
         self._hooks = hooks
 
@@ -101,7 +101,7 @@ class DjangoRows:
     def _run_hooks(self) -> None:
         attempts.latest.set(None)
         handler_calls.running.set(None)
-        self._wrapper.run_on_commit = self._hooks
+        internals.swap_commit_hooks(self._wrapper, self._hooks)
         try:
             self._wrapper.run_and_clear_commit_hooks()
         except Exception:

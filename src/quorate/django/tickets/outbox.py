@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
+from quorate.django import internals
 from quorate.services import tickets
 
 
@@ -27,11 +28,9 @@ class DjangoOutbox(tickets.Outbox):
     def __init__(self, source: tickets.TicketSource, wrapper: Any) -> None:
         super().__init__(source)
         self._wrapper = wrapper
-        self._plain_commit = wrapper._commit
-        wrapper._commit = self._commit
-        wrapper._rollback = _preceded(wrapper._rollback, self.forget)
-        wrapper._close = _preceded(wrapper._close, self.forget)
-        wrapper._savepoint_rollback = _preceded(wrapper._savepoint_rollback, self.drop_waiting)
+        internals.watch_transactions(
+            wrapper, around_commit=self._commit, before_rollback=self.forget, before_rollback_to=self.drop_waiting
+        )
         wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
 
     def add(self, ticket: tickets.NewTicket) -> None:
@@ -52,15 +51,7 @@ class DjangoOutbox(tickets.Outbox):
         self.flush()
         return execute(*args)
 
-    def _commit(self) -> None:
+    def _commit(self, commit: Callable[[], None]) -> None:
         self.flush()
-        self._plain_commit()
+        commit()
         self.on_commit()
-
-
-def _preceded(method: Callable[..., Any], first: Callable[[], None]) -> Callable[..., Any]:
-    def call(*args: object) -> Any:
-        first()
-        return method(*args)
-
-    return call

@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
@@ -162,7 +161,7 @@ def declare_sources() -> list[DjangoSource]:
         if tickets.source_named(alias) or not router.allow_migrate(alias, "quorate", model_name="ticket"):
             continue
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
-            is_moved = settings.DATABASES[alias]["ENGINE"] == "quorate.django"
+            is_moved = hasattr(connections[alias], "_joining")
             if is_moved or connections[alias].vendor == "postgresql":
                 declared.append(DjangoSource(alias, is_postgresql=not is_moved))
     tickets.registry.sources += declared

@@ -6,6 +6,7 @@ from typing import Any
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 
+from quorate.django import internals
 from quorate.django.locations import Location, _is_testing, locate_project
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.django.tickets.source import DjangoSource
@@ -19,12 +20,14 @@ def sources() -> list[DjangoSource]:
 
 def never_commits(blocks: list[Any]) -> bool:
     """Return whether the first of some connections is in the transaction of a TestCase."""
-    return bool(blocks) and any(block._from_testcase for block in blocks[0].atomic_blocks)
+    return bool(blocks) and internals.is_in_test_case(blocks[0])
 
 
 def outbox_for(location: Location, blocks: list[Any]) -> DjangoOutbox | None:
     """Return where a task gets its ticket, given the connections that are in `atomic`; None if it gets none."""
     wrapper = blocks[0] if blocks else connections[DEFAULT_DB_ALIAS]
+    if hasattr(wrapper, "_join"):  # its database is in a cluster
+        return None
     source = tickets.source_named(wrapper.alias)
     if source is None and wrapper.vendor == "postgresql" and not apps.is_installed("quorate.django"):
         tickets.warn_once('a crash can lose a task; add "quorate.django" to INSTALLED_APPS, and run migrate')

@@ -125,8 +125,8 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql:
     Raises:
         UsageError: an extra or PostgreSQL is missing, or the directory has other files, or another demo uses it.
     """
-    if not (find_spec("django") and find_spec("gunicorn")):
-        raise errors.UsageError("the demo needs Django and gunicorn: install Quorate with the extra 'demo'")
+    if not (find_spec("django") and find_spec("gunicorn") and find_spec("psycopg")):
+        raise errors.UsageError("the demo needs Django, gunicorn and psycopg: install Quorate with the extra 'demo'")
     if keeps_data and (directory / "cluster").exists():
         has_postgresql = (directory / _POSTGRES_DATA).exists()
         if on_postgresql and not has_postgresql:
@@ -134,8 +134,6 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql:
         on_postgresql = has_postgresql
     if on_postgresql:  # before the data of the last demo is removed
         find_programs()
-        if not (find_spec("psycopg") or find_spec("psycopg2")):
-            raise errors.UsageError("--postgresql needs psycopg: install Quorate with the extra 'postgresql'")
     directory.mkdir(parents=True, exist_ok=True)
     if not (directory / _LOCK_FILE).exists() and any(directory.iterdir()):
         raise errors.UsageError(f"{directory} contains files that are not from a demo; choose another --output")

@@ -79,7 +79,7 @@ class SeparateDatabases(contextlib.ExitStack):
         if hasattr(creation.connection, "_join"):
             from quorate.django import locations
 
-            url = creation._get_test_db_name()
+            url = creation._url_of(creation._get_test_db_name())
             settings["NAME"] = locations.renamed(url, _separate_name(locations.name_in(url)))
         elif creation.connection.vendor == "postgresql":
             settings["NAME"] = _separate_name(creation._get_test_db_name())

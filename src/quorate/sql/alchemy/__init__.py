@@ -1,8 +1,8 @@
-"""SQLAlchemy on a database: `create_engine("quorate://host:port/app")`, and `create_async_engine` likewise."""
+"""SQLAlchemy on a database: `create_engine("postgresql+quorate://host:port/app")`, or `create_async_engine`."""
 
-from quorate.sql.alchemy.dialect import AsyncDialect, Dialect
 from quorate.sql.alchemy.handlers import exactly_once, on_commit
 from quorate.sql.alchemy.old_tables import upgrade_tables
+from quorate.sql.alchemy.older.dialect import AsyncDialect, Dialect
 from quorate.sql.alchemy.sessions import connection_of
 from quorate.sql.alchemy.ticket_source import ticket_tables, use_tickets
 

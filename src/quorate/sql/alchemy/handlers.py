@@ -10,12 +10,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
 
-from sqlalchemy import Connection, Engine, NullPool, event
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.ticket_handlers import join_engine, running_rows
 from quorate.sql.databases.joined_sources import joining
@@ -45,7 +46,7 @@ def _engines_of(source: Any) -> list[Engine]:
     engines = [getattr(bind, "sync_engine", bind) for bind in binds]
     if not engines or not all(isinstance(one, Engine) and (_is_ours(one) or _source_of(one)) for one in engines):
         raise UsageError(
-            f"expected an engine for quorate://, or a sessionmaker that is bound to one, got {source!r}; "
+            f"expected an engine for postgresql+quorate://, or a sessionmaker that is bound to one, got {source!r}; "
             "an engine for PostgreSQL needs use_tickets()"
         )
     return engines
@@ -67,10 +68,10 @@ def _join_postgresql(source: object) -> None:
 
 def _connect(pool: Any) -> Any:
     """Replace `Pool.connect`. The connection of a handler ends with its transaction, so it is not pooled."""
-    if (opened := _opened_with(pool._dialect)) is None:
+    if (opened := _opened_with(internals.dialect_of(pool))) is None:
         return type(pool).connect(pool)
     with joining(attempts.uncommitted()):
-        connection = NullPool(pool._creator, dialect=pool._dialect, _dispatch=pool.dispatch).connect()
+        connection = internals.connect_beside(pool)
     opened.connections.append(connection)
     return connection
 
@@ -101,7 +102,7 @@ def _joining(source: object, ending: contextlib.ExitStack) -> Iterator[None]:
     for engine in filter(_is_ours, _engines_of(source)):  # only now: a sessionmaker may be configured after the import
         if not event.contains(engine, "commit", _require_joined):
             event.listen(engine, "commit", _require_joined)
-            event.listen(getattr(engine, "_proxied", engine), "engine_disposed", _prepare_pool)
+            event.listen(internals.root_of(engine), "engine_disposed", _prepare_pool)
         _prepare_pool(engine)
         own[engine.dialect] = _Opened()
     token = _joined.set(own | (_joined.get() or {}))
@@ -117,7 +118,7 @@ def _joining(source: object, ending: contextlib.ExitStack) -> Iterator[None]:
 
 def _require_no_changes(dialect: Any, opened: _Opened) -> None:
     connections = [one.dbapi_connection for one in opened.connections if one.dbapi_connection is not None]
-    has_written = any(one.run(_has_written) if dialect.is_async else _has_written(one) for one in connections)
+    has_written = any(dialect._call(one, _has_written) for one in connections)
     if has_written or any(one.new or one.dirty or one.deleted for one in opened.sessions):
         raise UsageError("the function has left a transaction open; commit or roll back its changes before it returns")
 

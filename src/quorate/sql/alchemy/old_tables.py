@@ -8,6 +8,7 @@ from typing import Any
 from sqlalchemy import Column, Connection, Dialect, Enum, Float, MetaData, Numeric, Sequence, Table, exc, func, select
 
 from quorate.kernel.errors import UsageError
+from quorate.sql.alchemy import internals
 from quorate.sqlcore import folded
 
 _HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
@@ -59,7 +60,7 @@ def upgrade_tables(connection: Connection, metadata: MetaData, *, recompute: boo
 
     dialect: Any = getattr(connection, "dialect", None)
     if not isinstance(connection, Connection) or not hasattr(dialect, "_hints"):
-        raise UsageError(f"expected a connection of an engine for quorate://, got {connection!r}")
+        raise UsageError(f"expected a connection of an engine for postgresql+quorate://, got {connection!r}")
 
     def convert(database: Any) -> list[str]:
         database._type_hints = TypeHints(_types_in(metadata.tables.values(), dialect))
@@ -81,7 +82,7 @@ def upgrade_tables(connection: Connection, metadata: MetaData, *, recompute: boo
 
 
 def _add_named_objects(connection: Connection, column: Column[Any]) -> None:
-    names, kind = connection.dialect.identifier_preparer, column.type._unwrapped_dialect_impl(connection.dialect)
+    names, kind = connection.dialect.identifier_preparer, internals.stored_type_of(column.type, connection.dialect)
     alter = f"ALTER TABLE {names.format_table(column.table)} ALTER {(name := names.format_column(column))}"
     if isinstance(kind, Enum) and kind.native_enum:
         kind.create(connection, checkfirst=True)

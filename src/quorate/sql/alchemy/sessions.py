@@ -33,7 +33,7 @@ def connection_of(session: Any) -> Any:
         return outbox_on(source, connection)
     if not isinstance(connection, Connection) or not isinstance(connection.dialect, QuorateDialect):
         raise UsageError(
-            f"expected a session or connection of an engine for quorate://, got {session!r}; "
+            f"expected a session or connection of an engine for postgresql+quorate://, got {session!r}; "
             "an engine for PostgreSQL needs use_tickets()"
         )
     if not connection.in_transaction():  # without one, `commit` of SQLAlchemy would do nothing

@@ -14,6 +14,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, running_loop, tickets
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.ticket_outbox import AFTER_COMMIT, has_waiting_tickets, is_autocommit, run_on
 from quorate.sql.alchemy.ticket_shares import SharedConnection, SharedTransaction
 
@@ -134,7 +135,7 @@ def watch_handlers(engine: Engine) -> None:
 
 def _connect(pool: Any) -> Any:
     """Replace `Pool.connect`."""
-    rows = running_rows(pool._dialect)
+    rows = running_rows(internals.dialect_of(pool))
     return type(pool).connect(pool) if rows is None else rows.share()
 
 

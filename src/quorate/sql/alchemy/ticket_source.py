@@ -6,13 +6,15 @@ import functools
 from typing import Any, Final
 
 import sqlalchemy as sa
-from sqlalchemy import Connection, Engine, NullPool, event
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import TicketRelay, tickets
+from quorate.sql.alchemy import internals
+from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.ticket_handlers import watch_handlers
 from quorate.sql.alchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
@@ -66,6 +68,10 @@ def _name_database(_table: object, connection: Connection, **_options: object) -
         connection.execute(sa.text(tickets.statements.CREATE_BINDING))
 
 
+def _has_moved(engine: Engine) -> bool:
+    return isinstance(engine.dialect, QuorateDialect) and engine.name == "postgresql"
+
+
 def use_tickets(engine: Any, cluster: App | SyncDatabase | Database) -> None:
     """Make `connection_of` and `exactly_once` work on an engine for PostgreSQL. This connects to nothing.
 
@@ -76,10 +82,8 @@ def use_tickets(engine: Any, cluster: App | SyncDatabase | Database) -> None:
         engine: An engine for psycopg, psycopg2 or asyncpg, also an asynchronous one.
         cluster: Where its jobs, runs and events go: an `App`, or a client.
     """
-    engine = getattr(engine, "sync_engine", engine)
-    while hasattr(engine, "_proxied"):  # `execution_options` has derived it
-        engine = engine._proxied
-    if not isinstance(engine, Engine) or not (engine.driver in _DRIVERS or engine.url.get_backend_name() == "quorate"):
+    engine = internals.root_of(getattr(engine, "sync_engine", engine))
+    if not isinstance(engine, Engine) or not (engine.driver in _DRIVERS or _has_moved(engine)):
         raise UsageError(f"expected an engine for PostgreSQL with one of {', '.join(_DRIVERS)}, got {engine!r}")
     if not isinstance(cluster, App | SyncDatabase | Database):
         raise UsageError(f"cluster must be a quorate.App or a client, got {cluster!r}")
@@ -141,8 +145,7 @@ class _UnpooledConnection:
 
     def _connect(self) -> None:
         engine = self._engine
-        pool: Any = engine.pool
-        self._connection = NullPool(pool._creator, dialect=engine.dialect, _dispatch=pool.dispatch).connect()
+        self._connection = internals.connect_beside(engine.pool)
         self._connection.commit()  # what a listener for new connections has begun
         adapted = self._connection.dbapi_connection
         engine.dialect.set_isolation_level(adapted, "AUTOCOMMIT")
@@ -150,8 +153,7 @@ class _UnpooledConnection:
         if engine.driver == "psycopg":
             self._connection.driver_connection.prepare_threshold = None
         elif engine.driver == "asyncpg":
-            adapted._prepared_statement_cache = None
-            adapted._prepared_statement_name_func = lambda: ""
+            internals.keep_no_statements(adapted)
         self._run: tickets.RunStatement = self._execute
         if engine.driver in _DRIVERS:
             self._run = tickets.in_read_committed(self._execute, needs_transactions=engine.driver == "asyncpg")

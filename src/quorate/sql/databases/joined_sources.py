@@ -64,30 +64,35 @@ def check_cluster(attempt: attempts.WorkAttempt, own_runner: Runner, db: Databas
         )
 
 
-def _kept(attempt: attempts.WorkAttempt, name: object) -> list[tuple[JoinedDatabase, float | None]]:
+def _kept(attempt: attempts.WorkAttempt, name: object) -> list[tuple[JoinedDatabase, Any, float | None]]:
     assert attempt.tx.db is not None, "a worker has a client"
     kept: list[Any] = attempt.tx.db.extensions.setdefault("kept connections", {}).setdefault(name, [])
     return kept
 
 
-def keep(attempt: attempts.WorkAttempt, name: object, connection: JoinedDatabase, until: float | None) -> None:
-    """Keep a connection after the commit, until a monotonic time. Opening one costs more than a short handler."""
+def keep(
+    attempt: attempts.WorkAttempt, name: object, connection: JoinedDatabase, handle: object, until: float | None
+) -> None:
+    """Keep a connection after the commit, until a monotonic time. Opening one costs more than a short handler.
+
+    `handle` is the object through which the ORM uses it.
+    """
     kept, owner = _kept(attempt, name), connection._owner
 
     def pass_on() -> None:
         if next(owner.numbers) == 2:  # any other connection of this transaction must stay unusable
             owner.numbers = itertools.count(2)
-            kept.append((connection, until))
+            kept.append((connection, handle, until))
 
     participant = attempt.tx.participants.get(owner._file.session.store)
     if isinstance(participant, RowParticipant) and (until is None or time.monotonic() < until):
         participant.pass_on = pass_on
 
 
-def reuse(attempt: attempts.WorkAttempt, name: object) -> tuple[JoinedDatabase, float | None] | None:
-    """Move a connection that was kept to the transaction of an attempt, and return it with its time."""
+def reuse(attempt: attempts.WorkAttempt, name: object) -> tuple[Any, float | None] | None:
+    """Move a connection that was kept to the transaction of an attempt, and return its handle with its time."""
     try:
-        connection, until = _kept(attempt, name).pop()
+        connection, handle, until = _kept(attempt, name).pop()
     except IndexError:
         return None
     owner, driver, store = connection._owner, connection._driver, connection._file.session.store
@@ -96,12 +101,14 @@ def reuse(attempt: attempts.WorkAttempt, name: object) -> tuple[JoinedDatabase, 
         return None
     with owner._using():
         driver.space.pending.clear()
+        if driver.tx is not None:  # it has committed, so what SET has said stays
+            driver.settings.update((name, value) for name, value, is_local in driver.tx.settings if not is_local)
         driver._end()
         driver._begin()
     if keyspace := store.pages.keys.name:
         attempt.tx.tx_in(keyspace)
     attempt.tx.enlist(store, RowParticipant(owner, driver, owner.finish_rows, attempt.tx))
-    return connection, until
+    return handle, until
 
 
 def may_violate_constraint(connection: JoinedDatabase) -> bool:

@@ -41,6 +41,8 @@ class BaseConnection(sqlite3.Connection):
     _driver: Any = None
     # Compiles the statements for that driver, if they are to have the meaning of PostgreSQL.
     _typed: Any = None
+    # Gives an error the further classes that the application expects.
+    _public_error: Callable[[BaseException], BaseException] | None = None
     _refusal: str | None = "Base Connection.__init__ not called."
     _watch = StatementWatch()
 
@@ -87,6 +89,8 @@ class BaseConnection(sqlite3.Connection):
 
     def _raise(self, error: BaseException) -> NoReturn:
         replacement = self._translated(error) if isinstance(error, Exception) else error
+        if self._public_error is not None:
+            replacement = self._public_error(replacement)
         if replacement is error:
             raise error
         raise replacement from replacement.__cause__

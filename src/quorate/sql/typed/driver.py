@@ -94,6 +94,10 @@ class TypedDriver:
     # Takes the names and types of a result, and returns what replaces `Prepared.decode`.
     own_decoder: Callable[[Any], Callable[[Any], Any]] | None = None
     selected_count = -1
+    # Whether all results are like those for `StoredParameters`.
+    gives_stored_rows = False
+    # See `ScriptRun.on_outcome`.
+    on_script_outcome: Callable[[str, Outcome], None] | None = None
 
     def __init__(self, connection: TypedConnection, driver: Driver) -> None:
         self.driver, self._connection, self._space = driver, connection, driver.space
@@ -211,7 +215,7 @@ class TypedDriver:
             if self.driver.is_running:  # a function of the application can only run queries
                 return [self._execute_whole(one) for one in statements][-1]
             as_one = partial(self._as_one, self.driver.level)
-            return ScriptRun(self._connection, self._execute_whole, as_one).run(statements)
+            return ScriptRun(self._connection, self._execute_whole, as_one, self.on_script_outcome).run(statements)
         finally:
             if self._settings.of_script and not self.driver.is_running:
                 self._settings.of_script.clear()
@@ -343,7 +347,7 @@ class TypedDriver:
                 rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
                 if parsed.bindings is not None:
                     return Outcome(rows, cast("Any", prepared._typed_columns), count)
-                if type(items[0]) is StoredParameters:
+                if type(items[0]) is StoredParameters or (self.gives_stored_rows and not self.driver.is_running):
                     return prepared.stored_outcome(schema, rows, count)
                 decode = (
                     self.own_decoder(prepared.columns)

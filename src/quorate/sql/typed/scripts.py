@@ -65,6 +65,8 @@ class ScriptRun:
     execute: Callable[[PlainStatement], Outcome]
     # Makes the statements inside it succeed or fail together, in a transaction of their own if none is open.
     as_one: Callable[[], contextlib.AbstractContextManager[None]]
+    # Gets the text and the outcome of each statement that the script has.
+    on_outcome: Callable[[str, Outcome], None] | None = None
 
     def run(self, statements: Sequence[PlainStatement]) -> Outcome:
         """Return the outcome of the last statement."""
@@ -104,6 +106,8 @@ class ScriptRun:
     def _run_each(self, statements: Sequence[PlainStatement], outcome: Outcome = _NOTHING) -> Outcome:
         for statement in statements:
             outcome = self.execute(statement)
+            if self.on_outcome is not None:
+                self.on_outcome(statement.text, outcome)
         return outcome
 
     def _run_block(self, block: Sequence[PlainStatement], ending: PlainStatement | None) -> Outcome:
@@ -116,13 +120,16 @@ class ScriptRun:
         # `as_one` suffices unless the script controls the transaction. As in SQLite, SAVEPOINT begins one itself.
         is_controlled = ending is not None or any(map(self._control, block))
         if block and is_controlled and block[0].verb != "savepoint" and not self.connection.in_transaction:
-            return self._run_in_new_transaction(block, ending or _COMMIT)
+            outcome = self._run_in_new_transaction(block, ending or _COMMIT)
+            if ending is not None and self.on_outcome is not None:
+                self.on_outcome(ending.text, _NOTHING)
+            return outcome
         outcome = _NOTHING
         for control, group in groupby(block, self._control):
             with contextlib.nullcontext() if control else self.as_one():
                 outcome = self._run_each(list(group))
         if ending is not None and not self._is_redundant(ending):
-            self.execute(ending)
+            self._run_each([ending])
         return outcome
 
     def _is_redundant(self, ending: PlainStatement) -> bool:

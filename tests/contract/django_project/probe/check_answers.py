@@ -19,12 +19,13 @@ from quorate.django.migration_lock import migrating
 
 
 class Answers(Migrating):
-    def test_the_orm_writes_for_postgresql_and_libraries_for_sqlite(self):
+    def test_the_orm_writes_for_postgresql_and_libraries_for_the_vendor(self):
         items = self.create(data=models.JSONField())
         items.create(data={"a?": "%s", "b": 1})
         with connection.execute_wrapper(lambda run, text, *rest: run(f"{text} /* why? */", *rest)):
             self.assertEqual(items.filter(data__has_key="a?", data__b=1).count(), 1)
-        self.assertEqual(connection.vendor, "sqlite")
+        is_older = connection.settings_dict["ENGINE"] == "quorate.django"
+        self.assertEqual(connection.vendor, "sqlite" if is_older else "postgresql")
         assert sql("SELECT 1::text") == [("1",)]
         self.assertEqual(sql("SELECT data ? %s FROM shop_item", "b"), [(True,)])
 

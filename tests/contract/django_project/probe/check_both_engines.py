@@ -11,7 +11,8 @@ from django.test import TransactionTestCase
 
 def sql(text, *values):
     with connection.cursor() as cursor:
-        return cursor.execute(text, values or None).fetchall()
+        cursor.execute(text, values or None)
+        return cursor.fetchall() if cursor.description else []
 
 
 class Migrating(TransactionTestCase):

@@ -71,6 +71,7 @@ class LiveServer(LiveServerTestCase):
 
 def wrapper(name, test_name=None, **settings):
     base = {key: value for key, value in connection.settings_dict.items() if not key.startswith("QUORATE")}
+    base |= {"HOST": "", "OPTIONS": {}}
     return type(connections["default"])({**base, "NAME": name, "TEST": {"NAME": test_name}, **settings})
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import enum
 import threading
+from unittest import skipUnless
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, OperationalError, connection, connections, models, transaction
@@ -149,7 +150,7 @@ class Migrations(TransactionTestCase):
         with self.assertRaises(IntegrityError), connection.schema_editor() as editor:
             Post.objects.create(row=row)
             editor.deferred_sql.append("SELECT delete_rows()")  # as late as possible
-            connection.connection.create_function("delete_rows", 0, lambda: in_threads(row.delete)[0][0])
+            connection._database.create_function("delete_rows", 0, lambda: in_threads(row.delete)[0][0])
         assert (Row.objects.count(), Post.objects.count()) == (0, 0)
 
     def test_a_table_is_rebuilt_in_one_transaction_even_if_the_migration_is_not_atomic(self):
@@ -182,6 +183,7 @@ def keywords(query="", **options):
     return wrapper(f"quorate://127.0.0.1:1/shop?{query}", OPTIONS=options).get_connection_params()
 
 
+@skipUnless(connection.settings_dict["ENGINE"] == "quorate.django", "check_identity has those of the other engine")
 class Options(SimpleTestCase):
     def test_levels_are_spelled_as_for_postgresql(self):
         psycopg = enum.IntEnum("IsolationLevel", "READ_UNCOMMITTED READ_COMMITTED REPEATABLE_READ SERIALIZABLE")

@@ -20,5 +20,5 @@ class Turns(TransactionTestCase):
 
     def test_the_url_sets_options_but_cannot_weaken_blocks(self):
         assert wrapper("quorate://127.0.0.1:1/a?timeout=2m", OPTIONS={}).get_connection_params()["timeout"] == 120
-        with self.assertRaisesMessage(ImproperlyConfigured, '"ENGINE": "quorate.django"'):
+        with self.assertRaisesMessage(ImproperlyConfigured, '"ENGINE": "quorate.django.postgresql"'):
             wrapper("quorate://127.0.0.1:1/a?isolation=read_committed").get_connection_params()

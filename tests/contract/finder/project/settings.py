@@ -21,7 +21,7 @@ CHOICES = {
         "OPTIONS": dict(parse_qsl(ROWS.query)),
         "TEST": {"TEMPLATE": "template0"},  # the other one has the clock of the simulator
     },
-    "quorate": {"ENGINE": "quorate.django", "NAME": os.environ["ROWS"]},
+    "quorate": {"ENGINE": "quorate.django.postgresql", "NAME": os.environ["ROWS"]},
     "sqlite": {"ENGINE": "django.db.backends.sqlite3"},
 }
 DATABASES = {"default": CHOICES[ROWS.scheme]}

@@ -7,7 +7,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 def database(url):
     if url.startswith("quorate:"):
-        return {"ENGINE": "quorate.django", "NAME": url}
+        return {"ENGINE": "quorate.django.postgresql", "NAME": url}
     options = conninfo_to_dict(url)
     return {
         "ENGINE": "django.db.backends.postgresql",

@@ -10,17 +10,18 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.models.functions import RowNumber
 from django.db.models.lookups import IsNull
 
-from quorate.django.base import DatabaseWrapper
+from quorate.django import internals
 from quorate.django.column_types import hints_of
 from quorate.django.db import deferred_keys
 from quorate.django.migration_lock import migrating
+from quorate.django.postgresql.wrappers import TypedWrapper
 from quorate.sql import _typed
 
 
 class Command(BaseCommand):
     """Brings tables up to date, wholly or not at all."""
 
-    help = "Gives the tables of SQLite and quorate.django.db the types, checks and constraints of quorate.django."
+    help = "Gives the tables of SQLite and quorate.django.db the types, checks and constraints of PostgreSQL."
 
     def add_arguments(self, parser: Any) -> None:
         """Declare the options."""
@@ -30,8 +31,8 @@ class Command(BaseCommand):
     def handle(self, *, database: str, recompute: bool = False, **_: object) -> None:
         """Run the command."""
         connection = connections[database]
-        if not isinstance(connection, DatabaseWrapper):
-            raise CommandError(f'DATABASES[{database!r}] needs "ENGINE": "quorate.django"')
+        if not isinstance(connection, TypedWrapper):
+            raise CommandError(f'DATABASES[{database!r}] needs "ENGINE": "quorate.django.postgresql"')
         try:
             with migrating(connection, self.stdout.write):
                 changed = _upgrade(connection, may_recompute=recompute)
@@ -40,9 +41,9 @@ class Command(BaseCommand):
         self.stdout.write(f"Upgraded {', '.join(changed)}." if changed else "All tables are up to date.")
 
 
-def _upgrade(connection: DatabaseWrapper, *, may_recompute: bool) -> list[str]:
+def _upgrade(connection: TypedWrapper, *, may_recompute: bool) -> list[str]:
     # The models as the database has them. Those of the code may be ahead, and would round or refuse values.
-    state = MigrationExecutor(connection)._create_project_state(with_applied_migrations=True)
+    state = internals.applied_state(MigrationExecutor(connection))
     known = [
         one for one in state.apps.get_models(include_auto_created=True) if one._meta.app_label not in state.real_apps
     ]
@@ -52,21 +53,21 @@ def _upgrade(connection: DatabaseWrapper, *, may_recompute: bool) -> list[str]:
         for model in known
         if model._meta.can_migrate(connection) and router.allow_migrate_model(connection.alias, model)
     ]
-    hints = hints_of(tuple(found), has_utc=not connection.connection._time_zone)
+    hints = hints_of(tuple(found), has_utc=not connection._database._time_zone)
     with connection.schema_editor() as editor, connection.wrap_database_errors, ExitStack() as checks:
         editor.execute("SELECT 1")  # begins the transaction
-        _typed.lock_database(connection.connection)
+        _typed.lock_database(connection._database)
         if not may_recompute:
-            connection.connection._type_hints = hints
-            checks.enter_context(_typed.keeping_generated_values(connection.connection, "give --recompute to allow it"))
+            connection._database._type_hints = hints
+            checks.enter_context(_typed.keeping_generated_values(connection._database, "give --recompute to allow it"))
         tables = {model: table for model in found if (table := connection.introspection.describe(model._meta.db_table))}
         parts = [(model, part) for model, table in tables.items() for part in _without_old_parts(editor, model, table)]
         editor.execute(f"DROP TABLE IF EXISTS {deferred_keys.TABLE}")
-        connection.connection._type_hints = hints
-        changed = _typed.upgrade(connection.connection)
+        connection._database._type_hints = hints
+        changed = _typed.upgrade(connection._database)
         changed += [table.name for model, table in tables.items() if _renew_expressions(editor, model, table)]
-        connection.connection._type_hints = hints  # each new cursor sets those of the code
-        changed += _typed.upgrade(connection.connection)  # the columns that the old expressions have held back
+        connection._database._type_hints = hints  # each new cursor sets those of the code
+        changed += _typed.upgrade(connection._database)  # the columns that the old expressions have held back
         for table in tables.values():
             for column in table.columns:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):
@@ -103,7 +104,7 @@ def _add_constraint(editor: Any, model: Any, table: Any, constraint: Any) -> Non
             rows = rows.annotate(quorate_place=models.Window(RowNumber(), parts)).filter(quorate_place=2)
         else:
             raise
-        names = sorted({path[0] for one in parts for path in model._get_expr_references(one)})
+        names = sorted({path[0] for one in parts for path in internals.references_in(model, one)})
         for key in rows.values_list(*(one.attname for one in model._meta.pk_fields))[:1]:
             raise _typed.unfit_row(table, key, '", "'.join(names), f'violates "{constraint.name}"') from cause
         raise
@@ -117,7 +118,7 @@ def _convert_local_times(editor: Any, table: Any, column: str) -> None:
     if editor.connection.timezone is None:
         key_names = ", ".join(_typed.row_key(table))
         skipped = f"SELECT {name}, {key_names} FROM {source} WHERE CAST({instant} AS timestamp) <> {name} LIMIT 1"
-        for value, *key in editor.connection.connection.execute(skipped).fetchall():
+        for value, *key in editor.connection._database.execute(skipped).fetchall():
             reason = f"has {value}, which does not exist in {editor.connection.timezone_name}"
             raise _typed.unfit_row(table, key, column, reason)
     else:

@@ -13,7 +13,7 @@ if SHOP_POSTGRESQL:
         if _name.startswith("PG"):  # PGHOSTADDR or PGSERVICE would lead to another server
             del os.environ[_name]
 else:
-    _ROWS = {"ENGINE": "quorate.django", "NAME": _CLUSTER}
+    _ROWS = {"ENGINE": "quorate.django.postgresql", "NAME": _CLUSTER}
 DATABASES = {"default": {**_ROWS, "CONN_MAX_AGE": None}}
 CACHES = {"default": {"BACKEND": "quorate.django.cache.QuorateCache", "LOCATION": _CLUSTER}}
 TASKS = {

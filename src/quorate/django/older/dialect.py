@@ -11,8 +11,9 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorate.django.placeholders import as_literal, with_values
+from quorate.django import internals
 from quorate.sql import _typed
+from quorate.sql.pgapi.placeholders import as_literal, with_values
 from quorate.sqlvalues import library
 
 _PACKAGE: Final = "django.db.backends.postgresql"
@@ -52,3 +53,4 @@ def _copy_of(name: str) -> Any:
 PostgresFeatures: Any = _copy_of("features").DatabaseFeatures
 PostgresOperations: Any = _copy_of("operations").DatabaseOperations
 PostgresSchemaEditor: Any = _copy_of("schema").DatabaseSchemaEditor
+internals.require_hooks(PostgresOperations, PostgresSchemaEditor)

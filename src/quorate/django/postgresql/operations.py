@@ -1,4 +1,4 @@
-"""The parts of statements that `quorate.django` does not write as for PostgreSQL."""
+"""The parts of statements that are not written as for a server of PostgreSQL."""
 
 import sqlite3
 from datetime import datetime
@@ -8,15 +8,14 @@ from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.models import DateTimeField
 from django.db.models.sql.compiler import SQLInsertCompiler
 
-from quorate.django.dialect import PostgresOperations
-from quorate.django.placeholders import with_values
+from quorate.django import internals
+from quorate.sql.pgapi.placeholders import with_values
 
 
-class DatabaseOperations(PostgresOperations):
+class TypedOperations(internals.OperationHooks):
     """See the module."""
 
-    explain_prefix = "EXPLAIN QUERY PLAN"
-    explain_query_prefix = BaseDatabaseOperations.explain_query_prefix
+    adapt_integerfield_value = BaseDatabaseOperations.adapt_integerfield_value
 
     def compiler(self, compiler_name: str) -> Any:
         """That for PostgreSQL inserts many rows as arrays, which would only be unpacked again."""
@@ -24,9 +23,10 @@ class DatabaseOperations(PostgresOperations):
 
     # If the entry of DATABASES has a TIME_ZONE, tables of the old engine have times in it, without a zone.
 
-    def _convert_sql_to_tz(self, sql: str, params: Any, tzname: str | None) -> Any:
-        is_local = tzname and self.connection.settings_dict["TIME_ZONE"] and " AT TIME ZONE " not in sql
-        return super()._convert_sql_to_tz(f"CAST({sql} AS timestamptz)" if is_local else sql, params, tzname)
+    def as_instant(self, sql: str) -> str:
+        """Return a time that is about to be converted to a zone."""
+        is_local = self.connection.settings_dict["TIME_ZONE"] and " AT TIME ZONE " not in sql
+        return f"CAST({sql} AS timestamptz)" if is_local else sql
 
     def get_db_converters(self, expression: Any) -> list[Any]:
         """Return what is applied to the results of an expression."""
@@ -36,8 +36,8 @@ class DatabaseOperations(PostgresOperations):
     def last_executed_query(self, cursor: Any, sql: str, params: Any) -> str:
         """Return a statement for the log, also one that has failed because of its parameters."""
         try:
-            return with_values(*(getattr(cursor, "last", None) or (sql, params)))
-        except (sqlite3.Error, LookupError, TypeError, ValueError):
+            return str(getattr(cursor, "mogrify", with_values)(*(getattr(cursor, "last", None) or (sql, params))))
+        except (sqlite3.Error, self.connection.Database.Error, LookupError, TypeError, ValueError):
             return sql
 
 

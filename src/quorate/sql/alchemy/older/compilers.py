@@ -34,7 +34,7 @@ from sqlalchemy.sql.elements import _label_reference
 
 from quorate.sql import _decimal_formulas as formulas
 from quorate.sql._decimal_formulas import Amount, Fragment
-from quorate.sql.alchemy.transactions import FOR_UPDATE
+from quorate.sql.alchemy.older.transactions import FOR_UPDATE
 
 _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", operators.mul: "*", operators.truediv: "/",
                                     operators.floordiv: "/", operators.mod: "mod"}  # fmt: skip

@@ -1,4 +1,4 @@
-"""`manage.py check --database`: lists what a project uses that `quorate.django` does not support.
+"""`manage.py check --database`: lists what a project uses that the backend does not support.
 
 It tries the tables and statements of the project in a store in memory. Findings in migrations and in raw SQL are
 warnings, because a migration can be faked, and a statement may be meant for another database.
@@ -22,9 +22,10 @@ from django.db.migrations.loader import MigrationLoader
 
 import quorate.sql
 from quorate.api import open_sync
+from quorate.django import internals
 from quorate.django.locations import _is_testing
-from quorate.django.placeholders import split_at_placeholders
 from quorate.sql import _typed
+from quorate.sql.pgapi.placeholders import split_at_placeholders
 from quorate.sqlcore import POSTGRESQL, split_script
 
 _VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
@@ -100,7 +101,10 @@ class _Trial:
                 case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
                     self._run("NULL".join(split_at_placeholders(text).pieces))
                 case ast.Attribute(owner, "vendor") if re.search(r"conn|\bdb$", ast.unparse(owner)):
-                    if "vendor" not in self._connection.settings_dict["OPTIONS"]:
+                    if (
+                        self._connection.vendor == "sqlite"
+                        and "vendor" not in self._connection.settings_dict["OPTIONS"]
+                    ):
                         self._found.append(checks.Warning(_VENDOR, _VENDOR_HINT, place, "quorate.W004"))
 
     @contextlib.contextmanager
@@ -158,7 +162,7 @@ class _Trial:
         elif isinstance(operation, migrations.AddField | migrations.AlterField):
             self._check_field(operation.field)
         elif isinstance(operation, migrations.RunSQL):
-            operation._run_sql(editor, operation.sql)
+            internals.run_forward_sql(operation, editor)
         elif hasattr(operation, "extension_exists"):
             editor.execute(f"CREATE EXTENSION {editor.quote_name(operation.name)}")
         elif hasattr(operation, "create_collation"):

@@ -6,8 +6,8 @@ from itertools import count
 from operator import itemgetter
 from typing import Any, Final, Self
 
-from quorate.django.placeholders import template_of, with_values
 from quorate.sql import _frameworks, _typed, dbapi
+from quorate.sql.pgapi.placeholders import template_of, with_values
 from quorate.sqlcore import POSTGRESQL
 
 # What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.

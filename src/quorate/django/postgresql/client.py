@@ -9,7 +9,7 @@ from typing import Any, Final
 from django.db.backends.base.client import BaseDatabaseClient
 
 from quorate.api import connection_options
-from quorate.django.locations import locate_database, with_options
+from quorate.django.locations import database_url, locate_database, with_options
 from quorate.kernel import parse_span
 
 _LOGIN: Final = ("user", "password")
@@ -41,6 +41,6 @@ class DatabaseClient(BaseDatabaseClient):
         if "dialect" in given:
             parameters = [f"--dialect={given['dialect']}", *parameters]
         args, login = self.settings_to_cmd_args_env(
-            settings | {"NAME": with_options(str(settings["NAME"]), options)}, parameters
+            settings | {"NAME": with_options(database_url(settings), options)}, parameters
         )
         subprocess.run(args, env=os.environ | login, check=True)

@@ -10,7 +10,7 @@ from sqlalchemy.util import await_only
 
 from quorate.kernel.deprecation import keep_old_names
 from quorate.sql import dbapi, open_async
-from quorate.sql.alchemy.engines import QuorateDialect
+from quorate.sql.alchemy.older.engines import DbapiDialect
 
 
 class _Cursor:
@@ -103,7 +103,7 @@ class _Connection(AdaptedConnection):
         self.run(setattr, "autocommit", mode)
 
 
-class AsyncQuorateDialect(QuorateDialect):
+class AsyncQuorateDialect(DbapiDialect):
     """Connects with `quorate.sql.open_async`."""
 
     driver = "quorate_async"

@@ -10,11 +10,11 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionConte
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from quorate.sql._old_durations import refuse_upgraded
-from quorate.sql.alchemy.asynchronous import AsyncQuorateDialect
-from quorate.sql.alchemy.engines import QuorateDialect
-from quorate.sql.alchemy.old_compilers import OldCompiler, OldSchemaCompiler
-from quorate.sql.alchemy.old_rebuilds import Rebuilds
-from quorate.sql.alchemy.transactions import LEVELS, prepare_for
+from quorate.sql.alchemy.older.asynchronous import AsyncQuorateDialect
+from quorate.sql.alchemy.older.compilers import OldCompiler, OldSchemaCompiler
+from quorate.sql.alchemy.older.engines import DbapiDialect
+from quorate.sql.alchemy.older.rebuilds import Rebuilds
+from quorate.sql.alchemy.older.transactions import LEVELS, prepare_for
 
 _REMEDY: Final = "use a URL that begins with quorate://"
 
@@ -34,7 +34,7 @@ class _OldContext(SQLiteExecutionContext):
         return convert
 
 
-class Dialect(QuorateDialect, SQLiteDialect_pysqlite):
+class Dialect(DbapiDialect, SQLiteDialect_pysqlite):
     """Connects with `quorate.sql.open`. `connect_args` may give its `source` and `name` instead of the URL."""
 
     supports_statement_cache = True

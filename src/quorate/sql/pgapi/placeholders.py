@@ -19,6 +19,7 @@ from quorate.sqlvalues import form_of, library, sql_error
 
 # psycopg refuses any other percent sign. Here it stands for itself.
 _PLACEHOLDER: Final = re.compile(r"%(%|s|\([^()]+\)s)")
+_FORMAT: Final = re.compile(r"(%%)|(%(?:\([^()]+\))?)[bt]")
 _NUMBERS: Final = ("int2", "int4", "int8", "numeric", "float8")
 _TYPE_ENDS: Final = _typed.TYPE_NAMES | {"varying", "precision", "current_timestamp", "localtimestamp"}
 _SHORT_LENGTH_MAX: Final = 16_384
@@ -211,23 +212,27 @@ def _as_read(number: float | Decimal, use: _Use) -> float | Decimal:
 
 
 class QueryTemplate:
-    """A text with Django's placeholders."""
+    """A text with psycopg's placeholders."""
 
     def __init__(self, query: str) -> None:
-        self._split = split_at_placeholders(query)
+        self.split = split_at_placeholders(query)
         clauses = _Clauses()
-        self._uses = _uses_between(self._split.pieces, clauses)
+        self._uses = _uses_between(self.split.pieces, clauses)
         verb = next(filter(None, clauses.words), "")
         is_compiled = verb in _typed.COMPILED_VERBS and ";" not in clauses.words[:-1]
         # The text for `bound_values`, or None if the values must be written.
         self.bound_text: str | None = None
         if is_compiled and all(use in (_Use.OPERAND, _Use.NEW_VALUE) for use in self._uses):
-            self.bound_text = "?".join(self._split.pieces)
+            self.bound_text = "?".join(self.split.pieces)
+        # The same for values that a server binds. Where it would refuse them, they are written as psycopg2 does.
+        self.server_text: str | None = None
+        if is_compiled and all(use in (_Use.OPERAND, _Use.NEW_VALUE, _Use.SYNTAX) for use in self._uses):
+            self.server_text = self.bound_text or " ? ".join(self.split.pieces)
 
     def bound_values(self, params: Any) -> Any:
         """Return the parameters of `bound_text`."""
         if self._uses:
-            values = zip(self._split.values(params), self._uses, strict=True)
+            values = zip(self.split.values(params), self._uses, strict=True)
             return [_as_read(one, use) if isinstance(one, (float, Decimal)) else one for one, use in values]
         if isinstance(params, (tuple, list)):  # the text may have the placeholders of a typed connection
             return [_as_read(one, _Use.OPERAND) if isinstance(one, (float, Decimal)) else one for one in params]
@@ -235,7 +240,7 @@ class QueryTemplate:
 
     def written(self, params: Any) -> str:
         """Return the text with its values."""
-        return self._split.joined(map(_written, self._split.values(params), self._uses))
+        return self.split.joined(map(_written, self.split.values(params), self._uses))
 
     def filled(self, params: Any) -> tuple[str, Any]:
         """Return the text and the parameters for a typed connection."""
@@ -249,8 +254,10 @@ _short_template: Final = lru_cache(1024)(QueryTemplate)
 _long_template: Final = lru_cache(2)(QueryTemplate)
 
 
-def template_of(query: str) -> QueryTemplate:
-    """Return the template for a text."""
+def template_of(query: str, *, with_formats: bool = False) -> QueryTemplate:
+    """Return the template for a text. With formats, `%b` and `%t` are placeholders too."""
+    if with_formats and ("%b" in query or "%t" in query or ")b" in query or ")t" in query):
+        query = _FORMAT.sub(lambda found: found[1] or f"{found[2]}s", query)
     if len(query) <= _SHORT_LENGTH_MAX:
         return _short_template(query)
     return _long_template(query) if len(query) <= _KEPT_LENGTH_MAX else QueryTemplate(query)

@@ -1,0 +1,213 @@
+"""The private names of Django that we use. A version that lacks one is refused before anything depends on it.
+
+The classes override Django's private methods, and pass each call on to a method with a name of ours. Without the
+check, a version that has renamed such a method would silently stop calling ours.
+"""
+
+import pkgutil
+import sys
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import django
+from django.core.exceptions import ImproperlyConfigured
+from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.creation import BaseDatabaseCreation
+from django.db.backends.base.operations import BaseDatabaseOperations
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+# The attributes of a DatabaseWrapper that describe its connection outside of a block.
+CONNECTION_STATE: Final = (
+    "connection",
+    "autocommit",
+    "close_at",
+    "errors_occurred",
+    "closed_in_transaction",
+    "needs_rollback",
+)
+
+
+def _unsupported(name: str) -> Exception:
+    return ImproperlyConfigured(
+        f"Quorate does not support Django {django.__version__}, which lacks {name}; "
+        "upgrade Quorate, or use an earlier Django from 5.2 on"
+    )
+
+
+def _private(owner: object, name: str) -> Any:
+    if not hasattr(owner, name):
+        raise _unsupported(f"{getattr(owner, '__name__', type(owner).__name__)}.{name}")
+    return getattr(owner, name)
+
+
+def _require_overridden(hooks: type, stock: type) -> None:
+    for name in vars(hooks):
+        if name.startswith("_") and not name.startswith("__"):
+            _private(stock, name)
+
+
+# -- connections and transactions --------
+
+
+class TransactionHooks(BaseDatabaseWrapper):
+    """Calls `after_transaction`, `after_savepoint` and `after_rollback_to`."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        for name in (*CONNECTION_STATE, "run_and_clear_commit_hooks"):
+            _private(self, name)
+
+    def _commit(self) -> None:
+        super()._commit()
+        self.after_transaction()
+
+    def _rollback(self) -> None:
+        self.after_transaction()
+        super()._rollback()
+
+    def _savepoint(self, sid: str) -> None:
+        super()._savepoint(sid)
+        self.after_savepoint(sid)
+
+    def _savepoint_rollback(self, sid: str) -> None:
+        super()._savepoint_rollback(sid)
+        self.after_rollback_to(sid)
+
+
+def watch_transactions(
+    wrapper: Any,
+    *,
+    around_commit: Callable[[Callable[[], None]], None],
+    before_rollback: Callable[[], None],
+    before_rollback_to: Callable[[], None],
+) -> None:
+    """Wrap the methods of one connection of Django's own backend, which has no signals for these events."""
+
+    def preceded(name: str, first: Callable[[], None]) -> None:
+        method = _private(wrapper, name)
+
+        def call(*args: object) -> Any:
+            first()
+            return method(*args)
+
+        setattr(wrapper, name, call)
+
+    commit = _private(wrapper, "_commit")
+    wrapper._commit = lambda: around_commit(commit)
+    preceded("_rollback", before_rollback)
+    preceded("_close", before_rollback)
+    preceded("_savepoint_rollback", before_rollback_to)
+
+
+def swap_commit_hooks(wrapper: Any, hooks: list[Any]) -> list[Any]:
+    """Replace what `on_commit` has registered, and return that."""
+    earlier: list[Any] = _private(wrapper, "run_on_commit")
+    wrapper.run_on_commit = hooks
+    return earlier
+
+
+def replace_context(block: transaction.Atomic, new_context: Callable[[], object]) -> None:
+    """Choose what the decorator `atomic` enters at each call."""
+    _private(block, "_recreate_cm")
+    block._recreate_cm = new_context
+
+
+def add_functions_of_sqlite(database: object) -> None:
+    """Define the functions that Django's backend for SQLite writes into indexes and checks."""
+    name = "django.db.backends.sqlite3._functions:register"
+    try:
+        register = pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        raise _unsupported(name) from None
+    register(database)
+
+
+# -- statements and migrations --------
+
+
+class OperationHooks(BaseDatabaseOperations):
+    """Calls `as_instant` before a time is converted to a zone."""
+
+    def _convert_sql_to_tz(self, sql: str, params: Any, tzname: str | None) -> Any:
+        return super()._convert_sql_to_tz(self.as_instant(sql) if tzname else sql, params, tzname)
+
+
+class SchemaHooks(BaseDatabaseSchemaEditor):
+    """Asks `removal_of_old_unique` and `is_old_index` before a unique constraint is dropped."""
+
+    def _create_like_index_sql(self, _model: Any, _field: Any) -> None:
+        """Make no second index, because LIKE can use the ordinary one."""
+
+    def _get_sequence_name(self, _table: str, _column: str) -> None:
+        """Name none, because the sequence of an identity follows its column."""
+
+    def _delete_unique_sql(self, model: Any, name: str, **options: Any) -> Any:
+        return self.removal_of_old_unique(model, name) or super()._delete_unique_sql(model, name, **options)
+
+    def _delete_constraint_sql(self, template: str, model: Any, name: str) -> Any:
+        if template == self.sql_delete_unique and self.is_old_index(model, name):
+            template = self.sql_delete_index
+        return super()._delete_constraint_sql(template, model, name)
+
+
+def require_hooks(operations: type, schema_editor: type) -> None:
+    """Check that Django's classes for PostgreSQL, and their bases, have all methods that this module overrides."""
+    _require_overridden(OperationHooks, operations)
+    _require_overridden(SchemaHooks, schema_editor)
+    _require_overridden(TransactionHooks, BaseDatabaseWrapper)
+    _require_overridden(CreationHooks, BaseDatabaseCreation)
+
+
+def run_forward_sql(operation: Any, editor: object) -> None:
+    """Give the statements of a `RunSQL` to a schema editor."""
+    _private(operation, "_run_sql")(editor, operation.sql)
+
+
+def applied_state(executor: object) -> Any:
+    """Return the models as the applied migrations have left them."""
+    return _private(executor, "_create_project_state")(with_applied_migrations=True)
+
+
+def references_in(model: object, expression: object) -> Iterable[tuple[str, ...]]:
+    """Return the paths of the fields that an expression uses."""
+    return list(_private(model, "_get_expr_references")(expression))
+
+
+# -- tests and tasks --------
+
+
+class CreationHooks(BaseDatabaseCreation):
+    """Passes on the requests of the test runner."""
+
+    def _get_test_db_name(self) -> Any:
+        return self.name_for_tests()
+
+    def _get_database_display_str(self, verbosity: int, database_name: str) -> Any:
+        return super()._get_database_display_str(verbosity, self.plain_name(database_name))
+
+    def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> Any:  # noqa: FBT001, FBT002
+        return self.create_database(is_verbose=verbosity >= 1, asks=not autoclobber, keeps=keepdb)
+
+    def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:  # noqa: FBT001, FBT002
+        self.clone_database(suffix)
+
+    def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
+        self.drop_database(test_database_name)
+
+
+def has_test_environment() -> bool:
+    """Return whether `setup_test_environment` was called."""
+    module = sys.modules.get("django.test.utils")
+    return hasattr(module, "setup_test_environment") and hasattr(_private(module, "_TestState"), "saved_data")
+
+
+def is_in_test_case(wrapper: object) -> bool:
+    """Return whether a connection is in the transaction of a TestCase."""
+    return any(_private(block, "_from_testcase") for block in _private(wrapper, "atomic_blocks"))
+
+
+def set_return_value(result: object, value: object) -> None:
+    """Complete a `TaskResult`, which is frozen."""
+    _private(result, "_return_value")
+    object.__setattr__(result, "_return_value", value)

@@ -1,0 +1,1 @@
+"""What only the older ENGINE `quorate.django` needs. Django loads it from `quorate.django.base`."""

@@ -1,0 +1,8 @@
+"""The schema editor of the older ENGINE."""
+
+from quorate.django.older.dialect import PostgresSchemaEditor
+from quorate.django.postgresql.schema import TypedSchemaEditor
+
+
+class DatabaseSchemaEditor(TypedSchemaEditor, PostgresSchemaEditor):
+    """See `TypedSchemaEditor`."""

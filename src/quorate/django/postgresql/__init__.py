@@ -1,0 +1,1 @@
+"""The database backend. It is Django's own for PostgreSQL, on the connections of `quorate.sql.pgapi`."""

@@ -1,0 +1,1 @@
+"""What only the older names need: `quorate://` in `concurrent`, and `sqlite+quorate://` in `dialect`."""

@@ -1,0 +1,98 @@
+"""Turns the keywords of `psycopg.connect`, and our own, into a URL and the arguments of a connection."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+from urllib.parse import quote, urlencode
+
+from quorate.api import connection_options, parse_url
+from quorate.kernel.errors import UsageError
+
+_DEFAULT_PORT: Final = "6380"
+_LOGIN: Final = ("user", "password", "authority", "certificate", "key")
+# The options that choose the client, with their names in a URL.
+_OF_URL: Final = {
+    **{name: name for name in (*_LOGIN, "directory", "keyspace", "node", "request_timeout")},
+    "sslrootcert": "authority",
+    "sslcert": "certificate",
+    "sslkey": "key",
+}
+_OF_CONNECTION: Final = (
+    *("isolation", "timeout", "statement_timeout", "idle_timeout"),
+    *("collation", "cache_bytes", "cached_statements"),
+)
+# They tune psycopg's connections. Here all connections of a process share one client, which finds the leader itself.
+_WITHOUT_EFFECT: Final = re.compile(
+    r"connect_timeout|keepalives\w*|load_balance_hosts|prepare_threshold|target_session_attrs|tcp_user_timeout"
+)
+_NOT_DEMANDED: Final = ("disable", "allow", "prefer")
+_WORD: Final = re.compile(r"(?:\\.|[^\s\\])++")
+
+
+class SessionOptions(NamedTuple):
+    """The keywords of `quorate.sql.open`, and the settings with which the session begins."""
+
+    keywords: dict[str, Any]
+    settings: dict[str, str]
+
+
+def url_of_parts(hosts: str, ports: object, name: str) -> str:
+    """Return the URL of a database. As in libpq, commas separate several hosts, with one port for all or for each."""
+    host_list = [one.strip() for one in hosts.split(",") if one]
+    port_list = [one.strip() or _DEFAULT_PORT for one in str(ports or "").split(",")]
+    if len(port_list) == 1:
+        port_list *= len(host_list)
+    if len(port_list) != len(host_list):
+        raise UsageError(f"could not match {len(port_list)} port numbers to {len(host_list)} hosts")
+    return f"quorate://{','.join(map(_address, host_list, port_list))}/{quote(name, safe='')}"
+
+
+def _address(host: str, port: str) -> str:
+    if "/" in host:
+        raise UsageError(f"the host must be the address of a node, got the path {host!r}")
+    if host.count(":") == 1 or "]:" in host:
+        return host
+    return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def with_client_options(url: str, options: Mapping[str, Any]) -> str:
+    """Add those of some options to a URL that choose the client."""
+    own = {_OF_URL[name]: value for name, value in options.items() if name in _OF_URL and value}
+    if not own:
+        return url
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(own, doseq=True)}"
+
+
+def _settings_in(text: str) -> dict[str, str]:
+    """Read `options`, such as "-c statement_timeout=5000". A backslash protects the next character."""
+    found = {}
+    for word in _WORD.findall(text):
+        if word != "-c":
+            name, mark, value = re.sub(r"\\(.)", r"\1", word).removeprefix("-c").removeprefix("--").partition("=")
+            if not mark:
+                raise UsageError(f"options must be like '-c name=value', got {text!r}")
+            found[name.replace("-", "_")] = value
+    return found
+
+
+def session_options(source: object, options: Mapping[str, Any]) -> SessionOptions:
+    """Read the options that `with_client_options` leaves. Raise UsageError for one that cannot be honoured."""
+    rest = {name: value for name, value in options.items() if value is not None and not _WITHOUT_EFFECT.fullmatch(name)}
+    has_tls = isinstance(source, str) and "authority" in parse_url(source).options
+    if rest.pop("sslmode", "prefer") not in _NOT_DEMANDED and not has_tls:
+        raise UsageError("sslmode demands TLS; name the file of the cluster's authority in sslrootcert")
+    for name in ("gssencmode", "channel_binding"):
+        if (value := rest.pop(name, "prefer")) not in _NOT_DEMANDED:
+            raise UsageError(f"{name}={value} is not supported; use TLS with sslrootcert")
+    settings = _settings_in(rest.pop("options", ""))
+    for name in ("fallback_application_name", "application_name", "client_encoding"):
+        if name in rest:
+            settings[name.removeprefix("fallback_")] = str(rest.pop(name))
+    if unknown := sorted(rest.keys() - {*_OF_URL, *_OF_CONNECTION}):
+        known = ", ".join(sorted([*_OF_URL, *_OF_CONNECTION, "application_name", "options", "sslmode"]))
+        raise UsageError(f"the option {unknown[0]!r} is unknown; known are: {known}")
+    if (collation := rest.get("collation", "C")) != "C":
+        raise UsageError(f"collation must be 'C' for the order of bytes, or be left out, got {collation!r}")
+    keywords = {name: rest[name] for name in _OF_CONNECTION if name in rest}
+    texts = {name: value for name, value in keywords.items() if isinstance(value, str)}
+    return SessionOptions(keywords | connection_options(f"?{urlencode(texts)}"), settings)
