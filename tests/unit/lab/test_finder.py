@@ -26,6 +26,13 @@ def test_new_routes_come_first_and_a_flush_ends_a_batch():
     assert ["".join(one.position.test for one in batch) for batch in batches_of(requests)] == ["aed", "bc"]
 
 
+def test_a_write_that_all_routes_make_does_not_delay_the_others():
+    requests = [SeenRequest(Position(name, 1), "GET", f"/{name}", {"visits"}) for name in "abc"]
+    requests.append(SeenRequest(Position("d", 1), "POST", "/buy", {"visits", "orders"}))
+
+    assert [one.position.test for one in batches_of(requests)[0]] == list("adbc")
+
+
 def test_findings_merge_by_their_cause_if_it_is_known():
     found = merged([sighting("/a", "x"), sighting("/b", "y"), sighting("/b", "x"), sighting("/c"), sighting("/d")])
 

@@ -27,15 +27,21 @@ def batches_of(requests: Iterable[SeenRequest]) -> list[list[SeenRequest]]:
 
     First comes one request of each route, then those that write other tables, then repetitions. Requests without a
     visible write come last: they may still write through a function, a cache or a task.
+
+    Among these, the sets of writes take turns. Otherwise one write of a middleware would use up the budget.
     """
     shapes: Counter[object] = Counter()
     routes: Counter[str] = Counter()
+    turns: Counter[object] = Counter()
     ranks = {}
     ordered = sorted(requests, key=lambda one: (-len(one.writes), msgspec.structs.astuple(one.position)))
     for one in ordered:
         shape = (one.name, frozenset(one.writes))
         is_minor = shapes[shape] > 0 or not one.writes
-        ranks[one.position] = (is_minor, one.is_flushed, not one.writes, shapes[shape], routes[one.name])
+        rank = (is_minor, one.is_flushed, not one.writes, shapes[shape], routes[one.name])
+        peers = (rank, frozenset(one.writes))
+        ranks[one.position] = (*rank, turns[peers])
+        turns[peers] += 1
         routes[one.name] += 1
         shapes[shape] += 1
     batches: list[list[SeenRequest]] = []
