@@ -20,7 +20,7 @@ from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
-from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines
+from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines, needs_routines
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
@@ -220,7 +220,7 @@ class TypedSchema:
         self, parsed: Parsed, types: Sequence[SqlType | None], values: Sequence[Any]
     ) -> tuple[Compiled, RoutinePlan | None]:
         """Compile a statement."""
-        if self.catalog.routines or parsed.bindings is not None:
+        if parsed.bindings is not None or needs_routines(parsed.tree, self.catalog):
             return compile_with_routines(parsed.tree, self, self.catalog, types, values, parsed.bindings)
         return compile_tree(parsed.tree, self, types, values, effects=effects_of(parsed.tree, self.catalog)), None
 

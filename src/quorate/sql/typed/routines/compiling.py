@@ -16,6 +16,8 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
 from quorate.sqlvalues import SqlType
 
 
@@ -35,6 +37,16 @@ class RoutinePlan(NamedTuple):
         return bool(self.early_calls or self.late_places or self.write)
 
 
+def needs_routines(tree: nodes.Query | nodes.Change, catalog: Catalog) -> bool:
+    """Return whether a statement of the application calls stored functions or fires triggers."""
+    if not catalog.routines:
+        return False
+    if isinstance(tree, nodes.Change) and triggers_of(tree, catalog):
+        return True
+    calls = (one for one in walk(tree) if isinstance(one, nodes.FunctionCall))
+    return any(folded(one.name) in catalog.routines.functions for one in calls)
+
+
 def compile_with_routines(
     tree: nodes.Query | nodes.Change,
     relations: Relations,
@@ -42,7 +54,7 @@ def compile_with_routines(
     types: Sequence[SqlType | None],
     values: Sequence[Any],
     bindings: Bindings | None,
-) -> tuple[Compiled, RoutinePlan | None]:
+) -> tuple[Compiled, RoutinePlan]:
     """Like `compile_tree`. Only a statement inside a routine has bindings, and then it has no other parameters."""
     variables = bindings or Bindings()
     tree = WholeRows(variables).expanded(tree)
@@ -61,8 +73,6 @@ def compile_with_routines(
             what = f'this write, which fires trigger functions and also "{effects.triggers[0].name}",'
             raise unsupported(what, "give that trigger a function too")
         write = plan_write(tree, scope, catalog, marks)
-    if bindings is None and write is None and not calls.is_used:
-        return compiled, None
     if compiled.skipped:
         raise unsupported("skipping the conflicts of an exclusion constraint with functions or triggers", "name a key")
     if calls.is_used and isinstance(tree, nodes.Query):  # SQLite must not call them while the application fetches rows

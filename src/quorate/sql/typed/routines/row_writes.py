@@ -47,8 +47,10 @@ def hold_definition(services: Services, table: str) -> None:
         tx.space.finish_queries()
         if tx.branch is not None:
             tx.branch.lock({table: messages.WRITE})
-        elif not tx.has_turn and not any(table in one.used for one in reversed(tx.uses)):
+        elif not tx.has_turn and table not in tx.locks.held:
             tx.locks.ask(messages.LockRequest(keys={table: messages.SHARE}))
+            tx.show_current()
+        elif not tx.has_turn and not services.state.call_depth:  # LOCK TABLE shows no version after its wait
             tx.show_current()
 
     services.driver.guarded("", hold)

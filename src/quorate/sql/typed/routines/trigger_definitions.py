@@ -98,7 +98,7 @@ def _check_clauses(trigger: TriggerDefinition) -> None:
     if trigger.is_constraint and (trigger.timing != "after" or not trigger.is_for_rows):
         raise sql_error("42601", "a constraint trigger must be AFTER and FOR EACH ROW")
     if "truncate" in events and trigger.is_for_rows:
-        raise unsupported("TRUNCATE FOR EACH ROW")
+        raise sql_error("0A000", "TRUNCATE FOR EACH ROW triggers are not supported")
     if not (trigger.old_table or trigger.new_table):
         return
     if trigger.timing != "after":
