@@ -48,6 +48,7 @@ from quorate.sim.faults import (
     kind_of,
 )
 from quorate.sim.foreign import patched, serial_hashes
+from quorate.sim.foreign.hosted import replace_method
 from quorate.sim.graveyard import bury, burying
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
@@ -146,6 +147,7 @@ __all__ = [
 
 # For proofs.
 _outside = outside
+_replace_method = replace_method
 _is_own_code, _running_incarnation = is_own_code, running_incarnation
 
 keep_old_names(__name__)
