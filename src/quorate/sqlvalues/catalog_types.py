@@ -4,6 +4,7 @@ Whatever depends on the schema is a call of `pg_catalog`, which each typed conne
 """
 
 import json
+from itertools import product
 from typing import Any, Final
 
 from quorate.sqlvalues.array_text import dumped
@@ -99,6 +100,13 @@ declare("nextval(regclass) -> int8", f"pg_nextval(substr({{0}}, {_NAME_START + 1
 declare("currval(regclass) -> int8", f"pg_currval(substr({{0}}, {_NAME_START + 1}))")
 declare("setval(regclass, int8) -> int8", f"pg_setval(substr({{0}}, {_NAME_START + 1}), {{1}})")
 declare("setval(regclass, int8, bool) -> int8", f"pg_setval(substr({{0}}, {_NAME_START + 1}), {{1}}, {{2}})")
+_WITH_PRIVILEGES: Final = ("table", "any_column", "schema", "database", "function")
+for _name, _user, _object in product(_WITH_PRIVILEGES, ("", "text,", "oid,"), ("text", "oid")):
+    declare(
+        f"has_{_name}_privilege({_user} {_object}, text) -> bool", f"pg_catalog('has_privilege', '{_name}', {{all}})"
+    )
+declare("getdatabaseencoding() -> name", "('UTF8')")
+declare("pg_tablespace_location(oid) -> text", "('')")
 # The catalog has an expression as a JSON array of its plain and its pretty text.
 declare("pg_get_expr(text, oid) -> text", "({0} ->> 0)")
 declare("pg_get_expr(text, oid, bool) -> text", "({0} ->> {2})")

@@ -33,6 +33,11 @@ def quote_ident(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+@function("pg_get_keywords() -> word text", role="set", is_storable=False)
+def _keywords() -> str:
+    return json.dumps(sorted(_KEYWORDS))
+
+
 @function("parse_ident(text) -> text[]", "parse_ident(text, bool) -> text[]", is_storable=False)
 def _parse_ident(text: str, is_strict: int = 1) -> str:
     parts = []

@@ -1,9 +1,11 @@
 """Compares every column of the catalog's tables with PostgreSQL, for the objects of an application."""
 
 from collections import Counter
+from pathlib import Path
 
 from quorate.sql.typed.system.layouts import system_tables
 
+SCHEMA = Path(__file__).with_name("catalog.sql").read_text()
 PUBLIC = "= 'public'::regnamespace"
 OWN = f"IN (SELECT oid FROM pg_class WHERE relnamespace {PUBLIC})"
 FILTERS = {

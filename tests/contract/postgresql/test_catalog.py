@@ -1,15 +1,12 @@
 """pg_catalog and information_schema say what they say in PostgreSQL."""
 
-from pathlib import Path
-
 import pytest
 
-from tests.contract.postgresql.catalog_comparison import FILTERS, different_rows
+from tests.contract.postgresql.catalog_comparison import FILTERS, SCHEMA, different_rows
 from tests.contract.postgresql.outcomes import differences, empty_pair, outcome
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-SCHEMA = Path(__file__).with_name("catalog.sql").read_text()
 SCRIPTS = {
     "aliases": """
         SELECT 'Orders'::regclass, 'public."Order Line"'::regclass::text, 'pg_class'::regclass::oid, 0::regclass, 7::regclass
@@ -39,6 +36,12 @@ SCRIPTS = {
         SELECT enumlabel, n FROM pg_enum FULL JOIN (VALUES ('sad'), ('odd')) v (n) ON n = enumlabel ORDER BY 1, 2
         SELECT n, t.typname FROM (VALUES ('sad'), ('odd')) v (n) LEFT JOIN (pg_enum e JOIN pg_type t ON t.oid = enumtypid) ON n = enumlabel ORDER BY 1
         SELECT column_name FROM information_schema.columns WHERE table_name = 'orders' AND column_default = '0'
+        SELECT has_schema_privilege('public', 'USAGE'), has_table_privilege(current_user, 'orders', 'insert, update'), has_table_privilege(1, 'select') IS NOT FALSE
+        !SELECT has_table_privilege('nothing', 'select')
+        !SELECT has_any_column_privilege('orders'::regclass, 'sing')
+        SELECT relname, n_live_tup FROM pg_stat_user_tables ORDER BY 1
+        SELECT pg_get_function_arguments(oid), pg_get_function_result(oid) FROM pg_proc WHERE proname = 'split_part' ORDER BY 1
+        SELECT count(*) FROM pg_roles, pg_get_keywords() WHERE rolname = current_user AND word = 'select'
         SELECT setting, unit FROM pg_settings WHERE name = 'work_mem'
         SELECT count(*) FROM pg_database WHERE datname = current_database()
         SELECT pg_total_relation_size('orders') > pg_relation_size('orders'), pg_database_size(current_database()) > 0""",

@@ -41,7 +41,7 @@ def test_tables_keys_and_indexes(pair, seed):
         for _ in range(4):
             change = dice.choice([definitions.add_column, definitions.set_default, definitions.copy_table])
             run(pair, change(scope, table))
-            columns = dict(dice.sample(list(table.columns.items()), 2))
+            columns = dict(dice.sample([one for one in table.columns.items() if one[0] not in ("id", "n")], 2))
             run(pair, definitions.create_index(dice, table._replace(columns=columns)))
     for table in FILTERS:
         assert different_rows(pair, table) == ([], [])

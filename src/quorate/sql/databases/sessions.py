@@ -10,7 +10,7 @@ from quorate.client import fork_count
 from quorate.kernel.errors import Refused, UsageError
 from quorate.sql.databases.attendance import Attendance
 from quorate.sql.databases.conflicts import ConnectionConflicts
-from quorate.sql.databases.keys import Step
+from quorate.sql.databases.keys import Step, Write
 from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.store import Store, store_of
 from quorate.sql.databases.turn import Busy
@@ -96,6 +96,11 @@ class Session:
         with contextlib.suppress(Busy):
             ticket = self._borrowed = await self._queue(wait_s, is_alone=True)
             self.store.writers.limit(ticket, loan_s)
+
+    def require_right_to_write(self) -> None:
+        """Delete a key of the database that never exists. Unlike a statement, that waits for no session's locks."""
+        pages = self.store.pages
+        self.runner.run(pages.keys.write(Write(deletes=[pages.layout.page(b"")])))
 
     def note_conflict(self) -> None:
         """Note that the transaction cannot write, because what it has read has changed."""

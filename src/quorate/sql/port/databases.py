@@ -7,7 +7,6 @@ from typing import Any, Final, NamedTuple
 
 from quorate.api import SyncDatabase
 from quorate.sql.databases.connection import Database
-from quorate.sql.databases.keys import Write
 from quorate.sql.databases.opening import Source, drop, open_
 from quorate.sql.files import copy_database
 from quorate.sql.port.confinement import confine
@@ -148,7 +147,7 @@ def drop_database(login: SessionLogin, reader: Reader) -> str:
                 return f"{_missing(name)}, skipping"
             raise _missing(name)
         if is_forced:
-            _require_right_to_write(old)
+            old._file.session.require_right_to_write()
             login.ask_node("end sessions", name)
     deadline_s = time.monotonic() + _LEAVING_S
     while login.ask_node("count sessions", name):
@@ -157,10 +156,3 @@ def drop_database(login: SessionLogin, reader: Reader) -> str:
         time.sleep(0.02)
     drop(*login.place_of(name))
     return ""
-
-
-def _require_right_to_write(database: Database) -> None:
-    """Delete a key of the database that never exists. Unlike a statement, that waits for no session's locks."""
-    session = database._file.session
-    pages = session.store.pages
-    session.runner.run(pages.keys.write(Write(deletes=[pages.layout.page(b"")])))

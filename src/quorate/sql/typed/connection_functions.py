@@ -345,7 +345,8 @@ class ConnectionFunctions:
         return value
 
     def _serial_sequence(self, table_name: str, column_name: str) -> str | None:
-        catalog = self._catalog()
+        # A query of pg_catalog may ask for each column.
+        catalog = self._system.objects.catalog if self._is_system_current else self._catalog()
         table = catalog.describe(Reader(table_name).table_name())
         if table is None or (column := table.column(column_name)) is None:
             raise sql_error("42703", f'column "{column_name}" of relation {table_name} does not exist')

@@ -103,6 +103,8 @@ class Cast:
     type: SqlType
     name: str = ""
     is_varchar: bool = False
+    # For `name` and "char", which are computed as text.
+    announced: SqlType | None = None
 
 
 @dataclass(slots=True)

@@ -81,8 +81,8 @@ def _leave_path_as_text(operands: list[Term]) -> None:
 def _as_one_byte(term: Term) -> nodes.Cast:
     """Convert to the internal type "char". For a letter that is the same as char(1), which schemas can store."""
     if isinstance(term, Constant) and isinstance(term.value, str) and term.value.isascii() and term.value.isalpha():
-        return nodes.Cast(term, SqlType("bpchar", (1,)), "char")
-    return nodes.Cast(FunctionCall(_ONE_BYTE, [term]), SqlType("text"))
+        return nodes.Cast(term, SqlType("bpchar", (1,)), "char", announced=SqlType("char"))
+    return nodes.Cast(FunctionCall(_ONE_BYTE, [term]), SqlType("text"), announced=SqlType("char"))
 
 
 def _is_one_byte(term: Term) -> bool:
@@ -233,6 +233,8 @@ class TermParser(Reader, ABC):
         spelled = self.words[start + 2 if self.words[start] == "pg_catalog" else start].strip('"')
         if spelled in ("oid", *ALIAS_TYPES, *VECTOR_TYPES):  # no column can have these types
             target = SqlType(spelled).array if target.is_array else SqlType(spelled)
+        if spelled == "name":
+            return nodes.Cast(term, target, announced=SqlType("name[]" if target.is_array else "name"))
         name = Reader(self.source(start)).table_name() if target.element == DYNAMIC else ""
         is_varchar = not {"varchar", "varying"}.isdisjoint(self.words[start : self.place])
         return nodes.Cast(term, target, name, is_varchar=is_varchar)

@@ -52,6 +52,9 @@ _TYPES: Final = (
     PgType("regclass", 2205, 2210, 4, "N", "regclass"),
     PgType("regtype", 2206, 2211, 4, "N", "regtype"),
     PgType("record", 2249, 2287, -1, "P", "record"),
+    PgType("any", 2276, 0, 4, "P", '"any"'),
+    PgType("anyarray", 2277, 0, -1, "P", "anyarray"),
+    PgType("anyelement", 2283, 0, 4, "P", "anyelement"),
     PgType("void", 2278, 0, 4, "P", "void"),
     PgType("trigger", 2279, 0, 4, "P", "trigger"),
     PgType("uuid", 2950, 2951, 16, "U", "uuid"),
@@ -95,6 +98,7 @@ class OidKind(IntEnum):
     ROLE = 12
     OPERATOR_CLASS = 13
     CODEC = 14
+    BUILT_IN = 15
 
 
 def assigned_oids(kind: OidKind, keys: Iterable[str]) -> dict[str, int]:

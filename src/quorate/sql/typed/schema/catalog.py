@@ -61,8 +61,14 @@ class Catalog:
 
     def attached(self, table: str, kind: str) -> list[SchemaEntry]:
         """Return the indexes or triggers of a table, except those that its own definition implies."""
-        table = folded(table)
-        return [one for one in self.entries if one.kind == kind and folded(one.table) == table and one.sql]
+        return [one for one in self._by_table.get(folded(table), ()) if one.kind == kind and one.sql]
+
+    @cached_property
+    def _by_table(self) -> dict[str, list[SchemaEntry]]:
+        found: dict[str, list[SchemaEntry]] = {}
+        for entry in self.entries:
+            found.setdefault(folded(entry.table), []).append(entry)
+        return found
 
     def describe(self, name: str) -> TableDefinition | None:
         """Return a table or view."""

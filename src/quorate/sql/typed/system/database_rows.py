@@ -8,7 +8,7 @@ from functools import cache
 from typing import Final
 
 from quorate.kernel import SECOND
-from quorate.kernel.errors import Denied
+from quorate.kernel.errors import Denied, Refused
 from quorate.sql.databases.store import list_names
 from quorate.sql.typed.known_settings import KNOWN_SETTINGS, amount_of
 from quorate.sql.typed.schema.named import EXTENSIONS
@@ -210,8 +210,13 @@ def _databases(snapshot: CatalogSnapshot) -> list[Row]:
 
 @database_rows("pg_roles")
 def _roles(snapshot: CatalogSnapshot) -> list[Row]:
-    """A session knows only its own user. To list the others needs the rights of an administrator."""
-    return [{"oid": OWNER_OID, "rolname": snapshot.settings.user}]
+    names = []
+    with suppress(Refused):  # only an administrator may list the others, and a store in this process has none
+        names = snapshot.session.runner.run(
+            snapshot.session.store.pages.db.executor.send([b"ACL", b"USERS"], is_write=False)
+        )
+    oids = assigned_oids(OidKind.ROLE, map(bytes.decode, names)) | {snapshot.settings.user: OWNER_OID}
+    return [{"oid": oid, "rolname": name} for name, oid in oids.items()]
 
 
 @database_rows("pg_user")

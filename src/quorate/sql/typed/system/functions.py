@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from quorate.sql.databases.store import store_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import IndexPart
 from quorate.sql.typed.syntax import unsupported
@@ -10,7 +11,7 @@ from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sqlcore import quoted
-from quorate.sqlvalues import dumped
+from quorate.sqlvalues import dumped, sql_error
 
 
 @catalog_function("pg_table_is_visible")
@@ -135,6 +136,7 @@ def _total_size(snapshot: CatalogSnapshot, oid: int) -> int | None:
 
 @catalog_function("pg_database_size")
 def _database_size(snapshot: CatalogSnapshot, name: str) -> int:
-    if name != snapshot.session.store.name:
-        raise unsupported("the size of another database", "connect to it")
-    return int(snapshot.run("PRAGMA page_count")[0][0] * snapshot.run("PRAGMA page_size")[0][0])
+    if not snapshot.rows("pg_database", "datname", name):
+        raise sql_error("3D000", f'database "{name}" does not exist')
+    own = snapshot.session.store.pages
+    return snapshot.session.runner.run(store_of(own.db, own.keys.name, name).pages.read_head()).size_bytes

@@ -8,7 +8,15 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.system import aliases, database_rows, functions, relation_rows, routine_rows, standard_rows  # noqa: F401
+from quorate.sql.typed.system import (  # noqa: F401
+    aliases,
+    database_rows,
+    functions,
+    privileges,
+    relation_rows,
+    routine_rows,
+    standard_rows,
+)
 from quorate.sql.typed.system.objects import SchemaObjects
 from quorate.sql.typed.system.snapshot import CatalogSnapshot
 

@@ -1,10 +1,8 @@
 """The relations and constraints of one version of a schema, as PostgreSQL would have them, with their OIDs."""
 
-import sqlite3
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cache, cached_property, lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -99,6 +97,12 @@ def _system_relations() -> list[PgRelation]:
     return found
 
 
+@lru_cache(2048)
+def _sequence_of_ids(table: str, key: ColumnDefinition) -> SequenceRow:
+    kind = key.type.name if key.is_typed else "int8"
+    return new_sequence(chosen_name(table, [key.name], "seq"), f"AS {kind} {key.identity_options}")
+
+
 def _lasting_key(relation: PgRelation) -> str:
     """Return what the OID is a hash of. The name of a primary key stays when its table is renamed."""
     key = next((one.name for one in relation.constraints if one.kind == "primary key"), "")
@@ -169,9 +173,7 @@ class SchemaObjects:
         owners = {name: one.values for name, one in self.catalog.named("sequence_owner").items() if one.values}
         for key, relation in self.tables.items():
             if ids := rowid_column(relation.table):
-                row = new_sequence(chosen_name(relation.name, [ids.name], "seq"), "")
-                with suppress(sqlite3.Error):  # the key of an old table may have any type in its model
-                    row = new_sequence(row.name, f"AS {ids.type} {ids.identity_options}")
+                row = _sequence_of_ids(relation.name, ids)
                 self._attach(relation, row.name, SEQUENCE, sequence=row, column=ids)
             for column in relation.table.columns:
                 if column.identity and column.default and (spelled := sequence_of(column)):

@@ -24,7 +24,7 @@ from quorate.sql.typed.system.objects import (
 from quorate.sql.typed.system.operator_classes import METHODS, operator_class_oid
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, relation_rows
 from quorate.sql.typed.type_oids import PG_TYPES
-from quorate.sqlcore import folded
+from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import BOOL, INT8, alias_form, dumped
 
 _KINDS: Final = {"primary key": "p", "unique": "u", "foreign key": "f", "check": "c", "exclude": "x", "trigger": "t"}
@@ -287,6 +287,23 @@ def _table_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row
         yield _named(snapshot, relation, "table") | {
             "hasindexes": row["relhasindex"],
             "hastriggers": row["relhastriggers"],
+        }
+
+
+def _live_count(snapshot: CatalogSnapshot, relation: PgRelation) -> int:
+    if (estimate := _row_estimate(snapshot, relation)) >= 0:
+        return int(estimate)
+    return int(snapshot.run(f"SELECT count(*) FROM {quoted(relation.name)}")[0][0])
+
+
+@relation_rows("pg_stat_user_tables", "relid", "relname")
+@relation_rows("pg_statio_user_tables", "relid", "relname")
+@relation_rows("pg_statio_all_tables", "relid", "relname")
+def _stored_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+    if relation.kind in (TABLE, MATERIALIZED) and relation.schema in (PUBLIC, TEMPORARY):
+        yield _named(snapshot, relation, "rel") | {
+            "relid": relation.oid,
+            "n_live_tup": partial(_live_count, snapshot, relation),
         }
 
 

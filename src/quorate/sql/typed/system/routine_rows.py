@@ -1,6 +1,8 @@
 """The rows and functions about stored functions and triggers."""
 
+import json
 from collections.abc import Iterator
+from functools import cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,18 +15,18 @@ from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, PgRelation, Row
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function, database_rows, relation_rows
 from quorate.sql.typed.system.standard_rows import full_name, standard_type
-from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sql.typed.type_oids import PG_TYPES, OidKind, assigned_oids, numbers_of
 from quorate.sqlcore import folded
-from quorate.sqlvalues import dumped, quote_ident
+from quorate.sqlvalues import SIGNATURES, SqlType, dumped, quote_ident
 
-_LANGUAGES: Final = {"sql": 14, "plpgsql": 13563}
+_LANGUAGES: Final = {"internal": 12, "sql": 14, "plpgsql": 13563}
 _TYPE_BITS: Final = {"row": 1, "before": 2, "insert": 4, "delete": 8, "update": 16, "truncate": 32}
 
 
 @database_rows("pg_language")
 def _languages(_snapshot: CatalogSnapshot) -> Iterator[Row]:
     for name, oid in _LANGUAGES.items():
-        yield {"oid": oid, "lanname": name, "lanispl": name != "sql", "lanpltrusted": True}
+        yield {"oid": oid, "lanname": name, "lanispl": name == "plpgsql", "lanpltrusted": name != "internal"}
 
 
 def _result_oid(snapshot: CatalogSnapshot, function: FunctionDefinition) -> int:
@@ -33,8 +35,41 @@ def _result_oid(snapshot: CatalogSnapshot, function: FunctionDefinition) -> int:
     return snapshot.objects.numbers_of(function.result).oid
 
 
+def _declared_oid(declared: str) -> int:
+    """Return the OID for a type in a `Signature`."""
+    name = "record" if "," in declared else declared.rsplit(maxsplit=1)[-1]
+    return numbers_of(SqlType({"array": "anyarray", "element": "anyelement"}.get(name, name))).oid
+
+
+@cache
+def _built_in_functions() -> list[Row]:
+    """Describe those of the library. Migrations ask whether one exists before they use it."""
+    forms = {
+        f"{name} {one.arguments}": (name, one)
+        for name in filter(str.isidentifier, SIGNATURES)
+        for one in SIGNATURES[name]
+    }
+    rows = []
+    for key, oid in assigned_oids(OidKind.BUILT_IN, forms).items():
+        name, form = forms[key]
+        row = {
+            "oid": oid,
+            "proname": name,
+            "pronamespace": NAMESPACES["pg_catalog"],
+            "prolang": _LANGUAGES["internal"],
+            "prokind": "a" if form.role == "aggregate" else "f",
+            "proretset": form.role == "set",
+            "pronargs": len(form.arguments),
+            "prorettype": _declared_oid(form.result),
+            "proargtypes": dumped(list(map(_declared_oid, form.arguments))),
+        }
+        rows.append(row)
+    return rows
+
+
 @database_rows("pg_proc")
 def _functions(snapshot: CatalogSnapshot) -> Iterator[Row]:
+    yield from _built_in_functions()
     for oid, function in snapshot.objects.functions.items():
         names = [one.name for one in function.arguments]
         yield {
@@ -72,8 +107,10 @@ def _routines(snapshot: CatalogSnapshot) -> Iterator[Row]:
 @catalog_function("pg_get_function_arguments")
 def _arguments_text(snapshot: CatalogSnapshot, oid: int, *, with_defaults: bool = True) -> str | None:
     objects = snapshot.objects
-    if oid not in objects.functions:
+    if not (row := snapshot.row("pg_proc", "oid", oid)):
         return None
+    if oid not in objects.functions:
+        return ", ".join(snapshot.call("format_type", one, None) for one in json.loads(row["proargtypes"]))
     texts = []
     for one in objects.functions[oid].arguments:
         words = [quote_ident(one.name)] if one.name else []
@@ -130,7 +167,7 @@ def _triggers(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
             "oid": objects.trigger_oids[trigger.key],
             "tgrelid": relation.oid,
             "tgname": trigger.name,
-            "tgfoid": snapshot.row("pg_proc", "proname", trigger.function).get("oid", 0),
+            "tgfoid": next((oid for oid, one in objects.functions.items() if one.name == trigger.function), 0),
             "tgtype": sum(bit for word, bit in _TYPE_BITS.items() if word in words),
             "tgenabled": trigger.state,
             "tgconstraint": objects.constraint_oid(relation, trigger.name) if trigger.is_constraint else 0,

@@ -61,6 +61,8 @@ class CatalogSnapshot:
         self.run = run
         self.session = session
         self.settings = settings
+        # What the cluster has said about the user during this statement.
+        self.may_write: bool | None = None
         self._of_relations: dict[tuple[str, int], list[Row]] = {}
         self._of_database: dict[str, list[Row]] = {}
         # A table → a column → a value → the rows.
@@ -68,6 +70,7 @@ class CatalogSnapshot:
 
     def forget_changing(self) -> None:
         """Drop the rows that can change while the schema stays."""
+        self.may_write = None
         for table in _CHANGING:
             self._of_database.pop(table, None)
             self._indexes.pop(table, None)
@@ -113,6 +116,8 @@ class CatalogSnapshot:
 
     def _database_rows(self, table: str) -> list[Row]:
         if table not in self._of_database:
+            has_source = table in _OF_DATABASE or table in _OF_RELATIONS
+            assert has_source or system_tables()[table].kind == "empty", f"no module has registered {table}"
             self._of_database[table] = list(_OF_DATABASE[table](self)) if table in _OF_DATABASE else []
         return self._of_database[table]
 

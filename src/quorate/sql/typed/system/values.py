@@ -59,7 +59,7 @@ def type_of(value: Value, relations: Relations | None) -> Value:
     """Compile pg_typeof."""
     if value.type == DYNAMIC:
         raise unsupported("pg_typeof of a value without a fixed type", "use typeof()")
-    column = TypedColumn("", value.type, collation=value.collation, is_varchar=value.is_varchar)
+    column = TypedColumn("", value.announced or value.type, collation=value.collation, is_varchar=value.is_varchar)
     oid = numbers_of_column(column, relations.enums() if relations else {}).oid
     # The argument is still computed, because it may be an aggregate or have effects.
     return coerced(Value(f"iif({value.sql} IS NULL, {oid}, {oid})", INT4), SqlType("regtype"))
