@@ -19,18 +19,16 @@ class Result(unittest.TextTestResult):
 
 
 def leave_out_refused_types():
-    """The tests of `postgres_tests` share tables. Make their columns of ranges and hstore text, so that they exist."""
-    from django.contrib.postgres import fields, operations
+    """The tests of `postgres_tests` share tables. Make their columns of ranges text, so that they exist."""
+    from django.contrib.postgres import fields
 
     for field in (
-        fields.HStoreField,
         *fields.RangeField.__subclasses__(),
         fields.DecimalRangeField,
         fields.DateTimeRangeField,
     ):
         field.db_type = lambda *_, **__: "text"
     fields.RangeField.get_prep_value = lambda _, value: value and str(value)
-    operations.HStoreExtension.database_forwards = operations.CITextExtension.database_forwards = lambda *_: None
 
 
 class Runner(DiscoverRunner):

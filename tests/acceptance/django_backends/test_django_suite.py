@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
-OLD, NEW = "quorate.django.db", "quorate.django"
+OLD, NEW = "quorate.django.db", "quorate.django.postgresql"
 POSTGRES = "aggregates array bulk_update constraints functions indexes operations search trigram unaccent"
 # The labels of Django's tests, and how many of them pass on each engine.
 PARTS = {
@@ -62,8 +62,6 @@ def test_only_known_tests_of_django_fail(engine, part, tmp_path):
         "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
         "SUITE_DIRECTORY": str(tmp_path),
         "SUITE_ENGINE": engine,
-        # The tests ask the vendor which answers to expect. The SQL of the ORM does not depend on this option.
-        "SUITE_VENDOR": "postgresql" * (engine == NEW),
         "TMPDIR": str(tmp_path),
     }
     command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]

@@ -41,6 +41,5 @@ def load_provisioning(_dialect):
 
 QuorateDialect.load_provisioning = classmethod(load_provisioning)
 # The suite chooses its set-up and its tests by the first word of the URL.
-registry.register("postgresql.quorate", "quorate.sql.alchemy.concurrent", "ConcurrentDialect")
-registry.register("postgresql.quorate_async", "quorate.sql.alchemy.concurrent", "AsyncConcurrentDialect")
+registry.register("postgresql.quorate_async", "quorate.sql.alchemy.postgresql", "AsyncPostgresqlDialect")
 sys.exit(pytest.main(sys.argv[2:], plugins=[MissingFeatures()] if BACKEND == "postgresql" else []))

@@ -16,9 +16,7 @@ def postgresql_url():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorate.django.postgresql", "quorate.django"])
-def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(
-    postgresql, postgresql_url, tmp_path, engine, monkeypatch
-):
+def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(postgresql_url, tmp_path, engine, monkeypatch):
     monkeypatch.setenv("PROBE_ENGINE", engine)
     urls = [f"quorate:///app?directory={tmp_path}", postgresql_url]
     command = [sys.executable, "-m", "tests.contract.postgresql.cursor_comparison", *urls]

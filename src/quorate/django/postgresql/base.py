@@ -11,6 +11,7 @@ require_psycopg('"ENGINE": "quorate.django.postgresql"', ImproperlyConfigured)
 
 # ruff: noqa: E402
 import psycopg
+from django.core import checks
 from django.db.backends.postgresql import base as stock
 from django.utils.asyncio import async_unsafe
 from psycopg.adapt import AdaptersMap
@@ -19,6 +20,7 @@ from psycopg.types.string import TextLoader
 from quorate.api import parse_isolation
 from quorate.django import internals
 from quorate.django.locations import database_url
+from quorate.django.postgresql.checks import check_libraries
 from quorate.django.postgresql.features import TypedFeatures
 from quorate.django.postgresql.operations import TypedOperations
 from quorate.django.postgresql.schema import TypedSchemaEditor
@@ -29,6 +31,7 @@ from quorate.sql.pgapi.cursor import PgClientCursor
 from quorate.sql.pgapi.options import SessionOptions, session_options
 from quorate.sql.pgapi.values import TimeDisplay
 
+checks.register(check_libraries)
 internals.require_hooks(stock.DatabaseOperations, stock.DatabaseSchemaEditor)
 
 

@@ -1,7 +1,7 @@
 """What only the engine `quorate.django.postgresql` promises."""
 
 import contextlib
-from unittest import skipUnless
+from unittest import mock, skipUnless
 
 import psycopg
 from django.core import checks
@@ -16,6 +16,7 @@ from probe.check_locks import keywords
 from probe.check_tasks import finished, working
 from probe.models import Row, Tag
 from quorate.django import exactly_once, internals
+from quorate.django.postgresql.checks import check_libraries
 from quorate.django.tasks.framework import base
 from quorate.services import tickets
 
@@ -81,6 +82,12 @@ class Identity(SimpleTestCase):
     def test_a_django_that_lacks_a_private_name_is_refused(self):
         with self.assertRaisesMessage(ImproperlyConfigured, "which lacks object._convert_sql_to_tz"):
             internals.require_hooks(object, DatabaseSchemaEditor)
+
+    def test_a_backup_tool_that_would_fall_back_to_fixtures_is_reported(self):
+        with mock.patch("django.apps.apps.is_installed", lambda name: name == "dbbackup"):
+            assert [one.id for one in check_libraries()] == ["quorate.E002"]
+            with self.settings(DBBACKUP_CONNECTORS={"default": {"CONNECTOR": "chosen"}}):
+                assert check_libraries() == []
 
     def test_tickets_do_not_take_it_for_a_server(self):
         assert not tickets.source_named("default").is_postgresql
