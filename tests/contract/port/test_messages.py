@@ -84,6 +84,7 @@ CREATE TEMP TABLE x (a int); SET app.x = 'y'; PREPARE p AS SELECT 1 | SELECT 1; 
 DO $$BEGIN RAISE NOTICE 'a'; RAISE WARNING 'b'; RAISE 'c' USING ERRCODE = '22012'; END$$ | BEGIN; LOCK t; END | LOCK t
 SET client_min_messages = error; DO $$BEGIN RAISE WARNING 'a'; RAISE INFO 'b'; END$$; RESET client_min_messages
 CREATE MATERIALIZED VIEW m AS {IDS}; REFRESH MATERIALIZED VIEW m; DROP MATERIALIZED VIEW m
+SET search_path = '' | SELECT count(*) FROM public.t | SELECT * FROM t | RESET search_path
 SELECT 1; CREATE DATABASE x | DROP DATABASE nothing | DROP DATABASE IF EXISTS nothing | CREATE DATABASE postgres"""
 
 
@@ -114,6 +115,8 @@ def test_extended_queries(compare):
         extended("SELECT $1::mood", b"mad"),
         extended("SELECT * FROM (VALUES ($1::int), (1)) v ORDER BY 1", None),
         extended("SHOW DateStyle", wanted=1),
+        extended("SELECT $1::regclass, $2::regtype[], $3::oid", b"t", b"{int4}", b"7"),
+        extended("SELECT $1::regtype::text, $1", (23).to_bytes(4), given=1, wanted=1),
         extended("CREATE FUNCTION f(date) RETURNS date LANGUAGE sql AS 'SELECT $1 + 1'")
         + extended("SELECT f($1)", b"2020-01-01"),
         extended("LOCK t"),

@@ -65,7 +65,7 @@ def test_the_settings_of_drivers_are_shown_as_in_postgresql(pair):
 
 @pytest.mark.parametrize(
     "setting",
-    ["datestyle = German", "bytea_output = escape", "session_replication_role = replica", "search_path = ''", "ROLE x"],
+    ["datestyle = German", "bytea_output = escape", "session_replication_role = replica", "search_path = x", "ROLE x"],
 )
 def test_a_value_that_would_not_be_honoured_is_refused(pair, setting):
     assert outcome(pair[0], f"SET {setting}") == "error 0A000"

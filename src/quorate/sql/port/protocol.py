@@ -175,7 +175,7 @@ class Conversation:
         codes = body.numbers(2)
         body.expect_end()
         binary = _formats(codes, len(columns)) if columns else None
-        runner.add_portal(name, Portal(statement, shape.bound(values), columns, binary))
+        runner.add_portal(name, Portal(statement, shape.bound(runner.connection, values), columns, binary))
         self._wire.send(b"2")
 
     def _on_describe(self, body: WireReader) -> None:
@@ -223,7 +223,7 @@ class Conversation:
         if not portal.columns and not portal.statement.returns_rows:
             return False
         parts = [
-            terminated(column.name) + struct.pack("!6xIhih", *column.numbers, is_binary)
+            terminated(column.name) + struct.pack("!IhIhih", *column.origin, *column.numbers, is_binary)
             for column, is_binary in zip(portal.columns or (), portal.formats, strict=True)
         ]
         self._wire.send(b"T", len(parts).to_bytes(2) + b"".join(parts))

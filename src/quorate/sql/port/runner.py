@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
@@ -273,7 +274,7 @@ class StatementRunner:
         self.begin_implicitly(statement)
         _keep_promise(portal, shape.columns)
         portal.statement = statement
-        portal.parameters = shape.bound(values)
+        portal.parameters = shape.bound(self.connection, values)
         return self._run_in_engine(portal)
 
     def _discard(self, reader: Reader) -> str:
@@ -308,7 +309,8 @@ class StatementRunner:
 
 def _keep_promise(portal: Portal, columns: Sequence[WireColumn]) -> None:
     """Give a portal the columns of its result, unless others were announced. The error then undoes the statement."""
-    if portal.columns is not None and list(portal.columns) != list(columns):
+    promise = attrgetter("name", "type.name", "numbers")
+    if portal.columns is not None and list(map(promise, portal.columns)) != list(map(promise, columns)):
         error = sql_error("0A000", "cached plan must not change result type")
         vars(error)["source_function"] = "RevalidateCachedQuery"  # by this, asyncpg and JDBC know to prepare again
         raise error

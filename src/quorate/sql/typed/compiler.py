@@ -105,6 +105,7 @@ def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects)
             "",
             is_varchar=one.is_varchar,
             announced=one.announced,
+            table_column=one.table_column,
         )
         for one in columns
     ]

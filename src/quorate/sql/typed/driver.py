@@ -332,6 +332,8 @@ class TypedDriver:
         space, is_doubtful, outer = self._space, self.driver.is_running, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
+            if self._settings.has_empty_path:
+                schema.require_schemas(parsed)
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
             if len(items) > 1 and (runs_alone or (prepared.routines and prepared.routines.has_several_steps)):

@@ -124,8 +124,8 @@ def _date_style(name: str, text: str) -> str:
 
 def _search_path(name: str, text: str) -> str:
     """As in PostgreSQL, the schemas that do not exist are skipped."""
-    if not text.strip('" '):  # the first statement of pg_dump
-        raise unsupported("an empty search_path", _NO_DUMP)
+    if not text.strip('" '):  # createdb and dumps begin with this; see `require_schemas`
+        return text
     reader = Reader(text)
     schemas = reader.listed(lambda: reader.take("$user") or reader.name())
     if reader.word or "public" not in schemas or "information_schema" in schemas:

@@ -54,7 +54,12 @@ class Source:
     @classmethod
     def of(cls, relation: Relation, name: str, qualifier: str) -> Source:
         """Return a table or a view."""
-        return cls(name, [column_value(one, qualifier) for one in relation.columns.values()], relation, qualifier)
+        return cls(
+            name,
+            [column_value(one, qualifier, relation.name) for one in relation.columns.values()],
+            relation,
+            qualifier,
+        )
 
     def shown(self, name: str | None = None) -> list[Visible]:
         """Return the columns with a folded name, or all."""

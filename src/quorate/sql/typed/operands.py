@@ -52,6 +52,8 @@ class Value(NamedTuple):
     parameter: DeclaredType | None = None
     # Its type in PostgreSQL, if that may differ; see `announced_types`. Its values have the same bytes.
     announced: SqlType | None = None
+    # The names of the table and the column that it was read from.
+    table_column: tuple[str, str] | None = None
     # Only in a statement with fast forms.
     native: Native | None = None
     # Whether it is a decimal from a subquery, with the same number of places in all rows.
@@ -138,7 +140,7 @@ def _order_of_query(value: Value) -> str:
     return f"pg_tsquery_order({value.sql})"
 
 
-def column_value(column: TypedColumn, qualifier: str) -> Value:
+def column_value(column: TypedColumn, qualifier: str, table: str = "") -> Value:
     """Return a column of a table that SQLite knows by some name, or by none."""
     sql = f"{quoted(qualifier)}.{quoted(column.name)}" if qualifier else quoted(column.name)
     read, collation = (column.form.read.format(sql), "") if column.form else (sql, column.stored_collation)
@@ -152,6 +154,7 @@ def column_value(column: TypedColumn, qualifier: str) -> Value:
         column.form,
         column.name,
         is_varchar=column.is_varchar,
+        table_column=(table, column.name),
     )
 
 

@@ -26,10 +26,11 @@ from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
+from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, SqlType, library
+from quorate.sqlvalues import DYNAMIC, SqlType, library, sql_error
 
 _PARSED_LENGTH_MAX: Final = 8_000
 _BATCH_LENGTH_MAX: Final = 200_000
@@ -151,7 +152,7 @@ class Prepared:
     def wire_columns(self, schema: "TypedSchema") -> list[WireColumn]:
         """Return its columns, given the schema for which it was compiled."""
         if self._wire_columns is None:
-            self._wire_columns = [wire_column(one, schema) for one in self._typed_columns]
+            self._wire_columns = [wire_column(one, schema.catalog) for one in self._typed_columns]
         return self._wire_columns
 
     def stored_outcome(self, schema: "TypedSchema", rows: Iterable[Any], changed_count: int) -> Outcome:
@@ -188,6 +189,16 @@ class TypedSchema:
             self._make_room(len(text) + 50 * len(oids))
             self._shapes[text, oids] = shape
         return shape
+
+    def require_schemas(self, parsed: Parsed) -> None:
+        """Raise an error if a statement names a table without its schema."""
+        for node in walk(parsed.tree):
+            if (
+                isinstance(node, nodes.FromItem)
+                and not node.schema
+                and folded(str(node.origin)) in self.catalog.by_name
+            ):
+                raise sql_error("42P01", f'relation "{node.origin}" does not exist, because search_path is empty')
 
     def _make_room(self, length: int) -> None:
         if self._length > _KEPT_LENGTH_MAX:

@@ -41,6 +41,7 @@ class TypedColumn(NamedTuple):
     is_varchar: bool = False
     # For a column of a result; see `Value`.
     announced: SqlType | None = None
+    table_column: tuple[str, str] | None = None
     # Whether a check of its table keeps the values of other types out.
     is_typed: bool = False
 

@@ -80,6 +80,11 @@ class SessionSettings:
         if self.is_read_only:
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
 
+    @property
+    def has_empty_path(self) -> bool:
+        """Whether `search_path` names no schema."""
+        return self._applied.get("search_path") in ("", '""')
+
     def apply(self) -> None:
         """Follow the settings, which a commit or a rollback may have changed."""
         if not self._is_used:

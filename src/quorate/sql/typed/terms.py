@@ -184,7 +184,11 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         collation = value.collation
     value.note_use(target, collation, is_varchar=term.is_varchar)
     result = coerced(value, target, "explicit")._replace(
-        name=name, collation=collation, is_varchar=term.is_varchar, announced=term.announced or target
+        name=name,
+        collation=collation,
+        is_varchar=term.is_varchar,
+        announced=term.announced or target,
+        table_column=None,
     )
     return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 

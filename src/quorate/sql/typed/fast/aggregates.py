@@ -17,6 +17,7 @@ from quorate.sql.typed.fast.natives import Native, Units, unless
 from quorate.sql.typed.operands import INTEGERS, Value
 from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.tree_search import walk
+from quorate.sql.typed.wire.announced_types import common_varchar
 from quorate.sqlcore import folded
 from quorate.sqlvalues import TEXT, SqlType, shortcuts
 
@@ -41,8 +42,11 @@ def fast_aggregate(
         case "string_agg", ["text", "text" | "unknown"] if call.window is None:
             return Value(f"group_concat({texts}){over}", TEXT)
         case "array_agg", [kind] if kind in PLAIN_ELEMENTS and call.window is None and arguments[0].native:
+            announced = common_varchar(arguments, SqlType(kind).array)
             # The empty text removes the mark by which SQLite's functions would embed it as a document.
-            return Value(f"nullif(json_group_array({texts}){over} || '', '[]')", SqlType(kind).array)
+            return Value(
+                f"nullif(json_group_array({texts}){over} || '', '[]')", SqlType(kind).array, announced=announced
+            )
         case _, [kind] if kind in _TYPES.get(name, ()) and not order:
             return _sum(call, name, converted(arguments[0], _NUMERIC), over, scope)
     return None

@@ -109,6 +109,22 @@ def _lasting_key(relation: PgRelation) -> str:
     return f"key {key}" if key else f"{relation.kind} {relation.name}"
 
 
+def _kind_of(table: TableDefinition) -> str:
+    if table.materialized_query:
+        return MATERIALIZED
+    return VIEW if table.kind == "view" else TABLE
+
+
+def column_origin(table: TableDefinition, column: str) -> tuple[int, int]:
+    """Return the OID of a table and the number of its column, for the description of a result.
+
+    A query must not pay for reading all other tables, so this assumes that none of them has the same hash.
+    """
+    relation = PgRelation(table.name, _kind_of(table), PUBLIC, table, constraints=table.constraints)
+    (oid,) = assigned_oids(OidKind.RELATION, [_lasting_key(relation)]).values()
+    return oid, relation.number_of(column)
+
+
 class SchemaObjects:
     """See the module."""
 
@@ -145,9 +161,7 @@ class SchemaObjects:
         if table.kind == "virtual":
             names = [row[1] for row in run(f"PRAGMA table_info({quoted(table.name)})")]
             table = replace(table, columns=tuple(map(ColumnDefinition, names)))
-        relation = PgRelation(table.name, VIEW if table.kind == "view" else TABLE, schema, table)
-        if table.materialized_query:
-            relation.kind = MATERIALIZED
+        relation = PgRelation(table.name, _kind_of(table), schema, table)
         relation.triggers = tuple(self.catalog.routines.on_table(table.name))
         relation.constraints = table.constraints + tuple(
             ConstraintDefinition(one.name, "trigger", is_deferrable=one.is_deferrable, is_deferred=one.is_deferred)

@@ -21,6 +21,8 @@ class CopyStatement:
 
     is_input: bool = False
     table: str = ""
+    # The table as it was written.
+    target: str = ""
     column_names: list[str] = field(default_factory=list)
     query: str = ""
     # Only those in `_OF_COLUMNS` have several values.
@@ -86,7 +88,9 @@ def parse_copy(text: str) -> CopyStatement:
         copy.query = ", ".join(reader.listed(reader.item))
         reader.expect(") to")
     else:
+        start = reader.place
         copy.table = reader.table_name()
+        copy.target = reader.source(start)
         if reader.word == "(":
             copy.column_names = reader.enclosed(reader.name)
         copy.is_input = reader.expect("from", "to") == "from"

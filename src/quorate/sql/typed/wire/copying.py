@@ -127,7 +127,7 @@ class CopyIn(_Copy):
         values = ", ".join(f"quorate_copied(start, {place})" for place in range(1, len(self.columns) + 1))
         following = "CAST(quorate_copied(start, 0) AS int8)"
         return (
-            f"INSERT INTO {quoted(self._statement.table)} ({names}) OVERRIDING SYSTEM VALUE "
+            f"INSERT INTO {self._statement.target} ({names}) OVERRIDING SYSTEM VALUE "
             "WITH RECURSIVE quorate_rows (start) AS (SELECT CAST($1 AS int8) WHERE $1 < $2 "
             f"UNION ALL SELECT {following} FROM quorate_rows WHERE {following} < $2) "
             f"SELECT {values} FROM quorate_rows"
@@ -143,7 +143,7 @@ def _query_of_table(connection: Database, statement: CopyStatement) -> str:
     if generated.intersection(map(folded, statement.column_names)):
         raise sql_error("42P10", "generated columns cannot be used in COPY")
     names = statement.column_names or [column.name for column in table.columns.values() if not column.is_generated]
-    return f"SELECT {', '.join(map(quoted, names))} FROM {quoted(statement.table)}"
+    return f"SELECT {', '.join(map(quoted, names))} FROM {statement.target}"
 
 
 def start_copy(connection: Database, text: str) -> CopyIn | CopyOut:

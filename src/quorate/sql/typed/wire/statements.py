@@ -31,18 +31,26 @@ class StatementShape(NamedTuple):
     # The place and the type of each parameter that is used, in the order of the compiler.
     used: Sequence[tuple[int, DeclaredType]] = ()
 
-    def bound(self, values: Sequence[Any]) -> StoredParameters:
+    def bound(self, connection: Database, values: Sequence[Any]) -> StoredParameters:
         """Return what the statement takes for the forms of all parameters."""
         types = [_type_for(kind, values[place]) for place, kind in self.used]
-        return StoredParameters(tuple(types), [values[place] for place, _ in self.used])
+        return StoredParameters(
+            tuple(types), [_looked_up(connection, kind.type, values[place]) for place, kind in self.used]
+        )
 
 
-def _type_for(kind: DeclaredType, form: Any) -> DeclaredType | SqlType:
+def _type_for(kind: DeclaredType, form: Any) -> DeclaredType:
     if form is None:
         return replace(kind, is_null=True)
     if kind.collation:
         _check_labels(kind, form)
-    return UNKNOWN if kind.type.element.name in OBJECT_TYPES else kind
+    return kind
+
+
+def _looked_up(connection: Database, kind: SqlType, value: Any) -> Any:
+    if value is None or kind.element.name not in OBJECT_TYPES:
+        return value
+    return next(run_stored(connection, f"SELECT CAST($1 AS {kind})", StoredParameters((UNKNOWN,), [value])).rows)[0]
 
 
 def _check_labels(enum: DeclaredType, form: str) -> None:
@@ -91,7 +99,7 @@ def describe(connection: Database, parsed: Parsed, oids: tuple[int, ...] = ()) -
             compiled, _ = schema.compiled(parsed, used, [None] * len(used))
         parameters = [TypedColumn("", one.type, collation=one.collation, is_varchar=one.is_varchar) for one in types]
         return StatementShape(
-            [wire_column(one, schema) for one in parameters],
+            [wire_column(one, schema.catalog) for one in parameters],
             Prepared(connection.engine, parsed, compiled).wire_columns(schema),
             list(zip(map(int, parsed.keys), used, strict=True)),
         )

@@ -4,7 +4,9 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from quorate.sql.typed.relations import Relations, TypedColumn
+from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.system.objects import column_origin
 from quorate.sql.typed.type_oids import TypeNumbers, numbers_of, numbers_of_column
 from quorate.sql.typed.wire.binary_values import OBJECT_TYPES, binary_form, read_whole
 from quorate.sql.typed.wire.fields import utf8
@@ -30,15 +32,23 @@ class WireColumn(NamedTuple):
     numbers: TypeNumbers
     # That of the type itself, unless it is an array.
     element_oid: int
+    # The OID of its table and its number there, if the statement selects it directly.
+    origin: tuple[int, int] = (0, 0)
 
 
-def wire_column(column: TypedColumn, relations: Relations) -> WireColumn:
+def wire_column(column: TypedColumn, catalog: Catalog) -> WireColumn:
     """Return a column with the numbers that its type has in a schema."""
-    enums = relations.enums() if column.collation else {}
+    enums = catalog.enums() if column.collation else {}
     kind = column.announced or column.type
     numbers = numbers_of_column(column._replace(type=kind), enums)
     element = numbers_of_column(column._replace(type=kind.element), enums)
-    return WireColumn(column.name, column.type, numbers, element.oid)
+    return WireColumn(column.name, column.type, numbers, element.oid, _origin(column, catalog))
+
+
+def _origin(column: TypedColumn, catalog: Catalog) -> tuple[int, int]:
+    if column.table_column is None or (table := catalog.describe(column.table_column[0])) is None:
+        return 0, 0
+    return column_origin(table, column.table_column[1])
 
 
 def text_column(name: str) -> WireColumn:
