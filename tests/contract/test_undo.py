@@ -309,3 +309,13 @@ def test_rows_come_from_a_repository_and_a_restore_can_skip_ids(shop, tmp_path):
             for place in ((db, shop.name), (db.ranges("wide"), "far")):
                 with closing(sql.open(*place, dialect="postgresql")) as restored:
                     assert restored.execute(NEW_ORDER).fetchall() == [(4 + skipped, 4 + skipped)]
+
+
+def test_a_table_returns_with_its_extensions_but_a_materialized_view_does_not(shop):
+    shop.begin("""CREATE EXTENSION citext; CREATE EXTENSION hstore; CREATE TABLE t (mail citext PRIMARY KEY, tags hstore);
+        INSERT INTO t VALUES ('Ann', 'a=>1'); CREATE MATERIALIZED VIEW m AS SELECT * FROM t""")
+    shop("DROP TABLE t CASCADE; DROP EXTENSION hstore")
+    shop.undo("--table t")
+    assert shop("ALTER TABLE t ADD more hstore; SELECT tags -> 'a' FROM t WHERE mail = 'ANN'") == [("1",)]
+    with pytest.raises(QuorateError, match="is a materialized view"):
+        shop.undo("--table m")

@@ -108,7 +108,14 @@ def engines(place, scheme):
         both = [sa.create_engine(scheme, connect_args=place), theirs]
         for engine in both:
             with engine.begin() as connection:
-                connection.execute(text("CREATE EXTENSION pg_trgm"))
+                connection.execute(text("CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION citext"))
+            engine.dispose()
+        # A dialect looks for hstore at its first connection.
+        both = [
+            sa.create_engine(scheme, connect_args=place),
+            sa.create_engine(theirs.url, connect_args={"options": "-c timezone=UTC"}),
+        ]
+        for engine in both:
             Base.metadata.create_all(engine)
             with orm.Session(engine) as session, session.begin():
                 session.add_all([Shop(), *map(item, range(3), ["Émile", "zoë", "Zebra_1"])])
@@ -320,3 +327,21 @@ def test_asynchronous_engine_has_the_same_types_and_reflection(engines, place, s
 
     with engines[1].connect() as connection:
         assert asyncio.run(main()) == (["items", "shops"], *[connection.execute(query).all()] * 2)
+
+
+@pytest.mark.skipif(VERSION < (2, 0, 21), reason="earlier versions compare CITEXT with a parameter as text")
+def test_hstore_citext_and_materialized_views_work(engines):
+    people = sa.Table("people", sa.MetaData(), Column("mail", pg.CITEXT, unique=True), Column("tags", pg.HSTORE))
+    tags = people.c.tags
+    terms = [tags, tags["a"], tags.keys(), tags.vals(), tags.matrix(), tags.defined("b"), tags.delete("a")]
+    terms += [tags + {"c": "3"}, tags.slice(pg.array(["a"])), pg.hstore("k", "v"), func.to_jsonb(people.table_valued())]
+
+    def work(connection):
+        people.create(connection)
+        connection.execute(people.insert(), {"mail": "Éva", "tags": {"a": '"', "b": None}})
+        connection.execute(text("CREATE MATERIALIZED VIEW mails AS SELECT * FROM people"))
+        query = select(*terms).where(people.c.mail == "éVA", tags.has_all(pg.array(["a"])), tags.contains({"b": None}))
+        types = [type(one["type"]) for one in sa.inspect(connection).get_columns("mails")]
+        return connection.execute(query).one(), types
+
+    compare(engines, work)

@@ -6,6 +6,7 @@ from itertools import count
 from operator import itemgetter
 from typing import Any, Final, Self
 
+from quorate.django.older.hstores import has_dict, with_hstores
 from quorate.sql import _frameworks, _typed, dbapi
 from quorate.sql.pgapi.placeholders import template_of, with_values
 from quorate.sqlcore import POSTGRESQL
@@ -65,7 +66,11 @@ class OrmCursor(dbapi.Cursor):
         self._begin_unless_autocommit(query)
         self.last, self._numbers = (query, params), None
         if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
-            query, params = "SELECT 1 WHERE %s", [params[0] in connection._catalog().extensions()]
+            # If it found a type, it would register adapters as if this were a connection of psycopg.
+            is_found = query == _EXTENSION_QUERY and params[0] in connection._catalog().extensions()
+            query, params = "SELECT 1 WHERE %s", [is_found]
+        if has_dict(params) and "hstore" in connection._catalog().extensions():
+            params = with_hstores(list(params))
         if params is not None:
             query, params = template_of(query).filled(params)
         super().execute(query, params or ())

@@ -1,8 +1,11 @@
 """The operations of the older ENGINE."""
 
+from typing import Any
+
 from django.db.backends.base.operations import BaseDatabaseOperations
 
 from quorate.django.older.dialect import PostgresOperations
+from quorate.django.older.hstores import is_hstore, with_dicts
 from quorate.django.postgresql.operations import TypedOperations
 
 
@@ -11,3 +14,7 @@ class DatabaseOperations(TypedOperations, PostgresOperations):
 
     explain_prefix = "EXPLAIN QUERY PLAN"
     explain_query_prefix = BaseDatabaseOperations.explain_query_prefix
+
+    def get_db_converters(self, expression: Any) -> list[Any]:
+        """Return what is applied to the results of an expression."""
+        return [with_dicts] if is_hstore(expression.output_field) else super().get_db_converters(expression)

@@ -27,6 +27,7 @@ from quorate.django.locations import _is_testing
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import split_at_placeholders
 from quorate.sqlcore import POSTGRESQL, split_script
+from quorate.sqlvalues import EXTENSION_TYPES
 
 _VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
 _VENDOR_HINT: Final = (
@@ -75,6 +76,8 @@ class _Trial:
     def findings(self) -> list[Any]:
         connection, loader = self._connection, MigrationLoader(self._connection, ignore_no_migrations=True)
         steps = [(key, one) for key, node in sorted(loader.graph.nodes.items()) for one in _flat(node.operations)]
+        for name in EXTENSION_TYPES:
+            self._run(f"CREATE EXTENSION {name}")
         for _, operation in steps:
             with contextlib.suppress(sqlite3.Error):
                 for text in filter(_NEEDED_BY_TABLES.search, self._statements_of(operation)):

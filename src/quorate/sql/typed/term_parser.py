@@ -162,7 +162,10 @@ class TermParser(Reader, ABC):
         if truth := self.take("true", "false"):  # the test ends here, whatever operator follows
             return Operation(word, [left, Constant(_CONSTANTS[truth])])
         if self.word == "json" and self.peek() != "(" and self.take("json"):
-            return _negated(Operation("pg_is_json", [left, *map(Constant, self.json_test())]), "not" in word)
+            shape, needs_unique_keys = self.json_test()
+            return _negated(
+                Operation("pg_is_json", [left, Constant(shape), Constant(needs_unique_keys)]), "not" in word
+            )
         is_negated = ("not" in word) != bool(self.take("distinct from"))
         return Operation("is not" if is_negated else "is", [left, self.expression(_COMPARISON)])
 

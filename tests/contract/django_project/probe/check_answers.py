@@ -95,6 +95,23 @@ class Answers(Migrating):
             DatabaseError, "ltree is not supported", self.migrate, operations.CreateExtension("ltree")
         )
 
+    def test_an_hstore_field_has_dictionaries(self):
+        from django.contrib.postgres import fields, operations
+
+        self.create(name=models.TextField())
+        self.migrate(operations.HStoreExtension())
+        self.doCleanups()
+        items = self.create(
+            tags=fields.HStoreField(db_default={"a": "1"}), many=fields.ArrayField(fields.HStoreField())
+        )
+        tags = {'q"': None, "é": "\\"}
+        items.create(tags=tags, many=[tags, {}])
+        self.assertEqual(items.create(many=[]).tags, {"a": "1"})
+        found = items.filter(tags__has_key="é", tags__contained_by=tags).values_list("tags", "many", "tags__keys")
+        self.assertEqual(list(found), [(tags, [tags, {}], list(tags))])
+        if connection.vendor == "postgresql":
+            self.assertIn("Rows: 1", found.explain(analyze=True, verbose=True))
+
     def test_validation_agrees_with_an_exclusion_constraint(self):
         from django.contrib.postgres import constraints, fields
 
