@@ -69,10 +69,8 @@ class OrmCursor(dbapi.Cursor):
             # If it found a type, it would register adapters as if this were a connection of psycopg.
             is_found = query == _EXTENSION_QUERY and params[0] in connection._catalog().extensions()
             query, params = "SELECT 1 WHERE %s", [is_found]
-        if has_dict(params) and "hstore" in connection._catalog().extensions():
-            params = with_hstores(list(params))
         if params is not None:
-            query, params = template_of(query).filled(params)
+            query, params = template_of(query).filled(self._adapted(params))
         super().execute(query, params or ())
         if self._columns and self._rowcount < 0:
             self._numbers = count(int(self._next_row is not None))
@@ -99,6 +97,12 @@ class OrmCursor(dbapi.Cursor):
         self._rowcount = sum(max(self.execute(query, params).rowcount, 0) for params in param_list)
         return self
 
+    def _adapted(self, params: Any) -> Any:
+        connection: Any = self.connection
+        if has_dict(params) and "hstore" in connection._catalog().extensions():
+            return with_hstores(params)
+        return params
+
     def _begin_unless_autocommit(self, query: str) -> None:
         connection: Any = self.connection
         if (
@@ -110,7 +114,7 @@ class OrmCursor(dbapi.Cursor):
 
     def mogrify(self, query: str, params: Any = None) -> str:
         """Return a statement with its values."""
-        return with_values(query, params)
+        return with_values(query, self._adapted(params))
 
     def callproc(self, name: str, *_: object) -> None:
         """Refuse a stored procedure."""

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from quorate.django import internals
+from quorate.django.older.hstores import with_hstores
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import as_literal, with_values
 from quorate.sqlvalues import library
@@ -33,8 +34,8 @@ _DRIVER: Final = SimpleNamespace(
     Jsonb=_Json,
     errors=None,
     is_psycopg3=False,
-    mogrify=with_values,
-    sql=SimpleNamespace(quote=as_literal),
+    mogrify=lambda query, values, *_: with_values(query, with_hstores(values)),
+    sql=SimpleNamespace(quote=lambda value, *_: as_literal(with_hstores(value))),
 )
 
 

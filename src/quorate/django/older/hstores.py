@@ -14,7 +14,7 @@ def with_hstores(value: Any) -> Any:
     """Replace the dictionaries in a list of parameters."""
     if type(value) is dict:
         return library.TypedValue("hstore", hstores.hstore_of_dict(value))
-    return list(map(with_hstores, value)) if isinstance(value, list) else value
+    return list(map(with_hstores, value)) if has_dict(value) else value
 
 
 def is_hstore(field: Any) -> bool:
