@@ -4,15 +4,16 @@ The classes override Django's private methods, and pass each call on to a method
 check, a version that has renamed such a method would silently stop calling ours.
 """
 
+import contextlib
 import pkgutil
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 import django
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
-from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -57,6 +58,12 @@ class TransactionHooks(BaseDatabaseWrapper):
         super().__init__(*args, **options)
         for name in (*CONNECTION_STATE, "run_and_clear_commit_hooks"):
             _private(self, name)
+
+    @contextlib.contextmanager
+    def _nodb_cursor(self) -> Iterator[Any]:
+        """Keep NAME, which may have the address. A database need not exist to be opened."""
+        with contextlib.closing(self.copy(NO_DB_ALIAS)) as other, other.cursor() as cursor:
+            yield cursor
 
     def _commit(self) -> None:
         super()._commit()

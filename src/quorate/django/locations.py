@@ -182,7 +182,7 @@ def _is_our_engine(engine: str) -> bool:
 
 def database_url(settings: Mapping[str, Any], name: str = "") -> str:
     """Return the URL for an entry of DATABASES, or for another NAME in it. Any other entry gives only that name."""
-    name = name or str(settings["NAME"])
+    name = name or str(settings["NAME"] or "")
     options = settings.get("OPTIONS", {})
     if is_url(name):
         return with_client_options(name, options)

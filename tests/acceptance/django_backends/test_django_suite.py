@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
 OLD, NEW = "quorate.django.db", "quorate.django.postgresql"
-POSTGRES = "aggregates array bulk_update constraints functions indexes operations search trigram unaccent"
+POSTGRES = "aggregates array bulk_update constraints functions hstore indexes operations search trigram unaccent"
 # The labels of Django's tests, and how many of them pass on each engine.
 PARTS = {
     "queries": (

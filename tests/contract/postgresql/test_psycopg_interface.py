@@ -11,6 +11,9 @@ from fractions import Fraction
 
 import psycopg
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from psycopg import rows, sql
 from psycopg.adapt import Dumper
 from psycopg.types.json import Json, Jsonb, set_json_dumps, set_json_loads
@@ -223,3 +226,14 @@ def test_hosts_and_ports_are_paired_as_in_libpq(hosts, ports, addresses):
 def test_an_option_that_cannot_be_honoured_is_refused(name):
     with pytest.raises(UsageError, match=name):
         session_options("quorate://a:1/app", {name: "require"})
+
+
+def test_statements_are_spans_without_their_values(db, monkeypatch):
+    provider = TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(kept := InMemorySpanExporter()))
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
+    with connect(db, "app", session_options(db, {}), psycopg.adapters) as conn:
+        conn.execute("select 'secret', $$secret$$, %s", ["secret"])
+        attempt(conn.execute, "DELETE FROM absent")
+    spans = [(one.name, one.attributes["db.query.text"], one.status.is_ok) for one in kept.get_finished_spans()]
+    assert spans == [("SELECT", "select ?, ?, %s", True), ("DELETE", "DELETE FROM absent", False)]

@@ -11,7 +11,7 @@ require_psycopg('"ENGINE": "quorate.django.postgresql"', ImproperlyConfigured)
 
 # ruff: noqa: E402
 import psycopg
-from django.core import checks
+from django.apps import apps
 from django.db.backends.postgresql import base as stock
 from django.utils.asyncio import async_unsafe
 from psycopg.adapt import AdaptersMap
@@ -20,7 +20,6 @@ from psycopg.types.string import TextLoader
 from quorate.api import parse_isolation
 from quorate.django import internals
 from quorate.django.locations import database_url
-from quorate.django.postgresql.checks import check_libraries
 from quorate.django.postgresql.features import TypedFeatures
 from quorate.django.postgresql.operations import TypedOperations
 from quorate.django.postgresql.schema import TypedSchemaEditor
@@ -31,7 +30,6 @@ from quorate.sql.pgapi.cursor import PgClientCursor
 from quorate.sql.pgapi.options import SessionOptions, session_options
 from quorate.sql.pgapi.values import TimeDisplay
 
-checks.register(check_libraries)
 internals.require_hooks(stock.DatabaseOperations, stock.DatabaseSchemaEditor)
 
 
@@ -81,6 +79,13 @@ class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     # All connections of a process share one client, so the option has no effect.
     pool = None
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        if "dbbackup" in apps.app_configs:
+            from quorate.django.postgresql.backup_connector import offer_connector
+
+            offer_connector(self.settings_dict["ENGINE"])
 
     @property
     def _database(self) -> Any:

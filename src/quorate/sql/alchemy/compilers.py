@@ -12,9 +12,31 @@ from quorate.sql.alchemy import internals
 class StatementCompiler(internals.CompilerHooks):
     """Writes for a typed connection."""
 
+    _omits_text_cast = False
+
+    def visit_bindparam(self, bindparam: Any, *others: Any, **options: Any) -> Any:
+        """Let a column decide the type of a string that is assigned to it, as programs for psycopg2 expect."""
+        is_write = self.isupdate or (self.isinsert and not self.for_executemany)
+        outer = self._omits_text_cast
+        self._omits_text_cast = is_write and not options.get("is_operand")
+        try:
+            return super().visit_bindparam(bindparam, *others, **options)  # type: ignore[no-untyped-call]
+        finally:
+            self._omits_text_cast = outer
+
+    def visit_binary(self, binary: Any, *others: Any, **options: Any) -> Any:
+        """Keep the casts that choose an operator."""
+        return super().visit_binary(binary, *others, **options | {"is_operand": True})  # type: ignore[no-untyped-call]
+
+    def function_argspec(self, func: Any, **options: Any) -> str:
+        """Keep the casts that choose a function."""
+        return super().function_argspec(func, **options | {"is_operand": True})
+
     def render_bind_cast(self, type_: Any, dbapi_type: Any, sqltext: str) -> str:
         """Give a parameter its type, without the collation."""
         if isinstance(dbapi_type, types.Enum):  # a table of the old dialect has no such type
+            return sqltext
+        if self._omits_text_cast and isinstance(dbapi_type, types.String):
             return sqltext
         name = super().render_bind_cast(type_, dbapi_type, "").removeprefix("::")  # type: ignore[no-untyped-call]
         return f"CAST({sqltext} AS {name.partition(' COLLATE ')[0]})"

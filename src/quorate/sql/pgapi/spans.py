@@ -2,12 +2,14 @@
 
 import contextlib
 import sys
+from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.client import program_span
 from quorate.sql.dbapi.statements import words_of
 from quorate.sqlcore import POSTGRESQL, lex
 
+_API: Final = "opentelemetry.trace"
 _NO_SPAN: Final = contextlib.nullcontext()
 _READ_LENGTH: Final = 4_000
 
@@ -24,10 +26,18 @@ def _without_literals(text: str) -> str:
 
 def statement_span(database_name: str, text: str) -> contextlib.AbstractContextManager[Any]:
     """Return the context for one statement. Its span has no parameters or literals, because they may be secret."""
-    trace = sys.modules.get("opentelemetry.trace")
+    # Another thread may be in the middle of the import.
+    get_provider = getattr(sys.modules.get(_API), "get_tracer_provider", None)
     # Many libraries import OpenTelemetry. The providers of that module record nothing.
-    if trace is None or type(trace.get_tracer_provider()).__module__ == trace.__name__:
+    if get_provider is None or type(get_provider()).__module__ == _API:
         return _NO_SPAN
+    return _recorded(database_name, text)
+
+
+@contextlib.contextmanager
+def _recorded(database_name: str, text: str) -> Iterator[None]:
+    from opentelemetry import trace
+
     verb = next(words_of(text, POSTGRESQL), "").upper()
     attributes = {
         "db.system.name": "postgresql",
@@ -35,4 +45,6 @@ def statement_span(database_name: str, text: str) -> contextlib.AbstractContextM
         "db.operation.name": verb,
         "db.query.text": _without_literals(text[:_READ_LENGTH]),
     }
-    return program_span(verb or database_name, "CLIENT", attributes=attributes)
+    # Its requests get no spans. One query can fetch pages hundreds of times.
+    with program_span(verb or database_name, "CLIENT", attributes=attributes), trace.use_span(trace.INVALID_SPAN):
+        yield

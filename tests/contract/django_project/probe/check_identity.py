@@ -1,14 +1,18 @@
 """What only the engine `quorate.django.postgresql` promises."""
 
 import contextlib
+import sys
+from types import SimpleNamespace
 from unittest import mock, skipUnless
 
 import psycopg
+from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DataError, IntegrityError, InternalError, connection, connections, transaction
 from django.db.backends.postgresql.schema import DatabaseSchemaEditor
 from django.test import SimpleTestCase, TransactionTestCase
+from django.utils.module_loading import import_string
 
 from probe.check_both_engines import sql
 from probe.check_database import wrapper
@@ -16,7 +20,6 @@ from probe.check_locks import keywords
 from probe.check_tasks import finished, working
 from probe.models import Row, Tag
 from quorate.django import exactly_once, internals
-from quorate.django.postgresql.checks import check_libraries
 from quorate.django.tasks.framework import base
 from quorate.services import tickets
 
@@ -60,6 +63,22 @@ class Sessions(TransactionTestCase):
             transaction.set_rollback(True)
         assert Row.objects.count() == 0
 
+    def test_a_restore_of_dbbackup_removes_newer_rows(self):
+        class Connector:
+            connection, exclude = connections["default"], ()
+
+        library = SimpleNamespace(CONNECTOR_MAPPING={}, BaseDBConnector=Connector)
+        sys.modules["dbbackup.db.base"] = library
+        self.addCleanup(sys.modules.pop, "dbbackup.db.base")
+        with mock.patch.dict(apps.app_configs, dbbackup=None):
+            connection.copy()
+        connector = import_string(library.CONNECTOR_MAPPING["quorate.django.postgresql"])()
+        row = Row.objects.create()
+        with connector.create_dump() as dump:
+            Row.objects.create()
+            connector.restore_dump(dump)
+        assert Row.objects.get() == row
+
     def test_host_port_name_and_options_open_the_same_database(self):
         Row.objects.create()
         info = connection.connection.info
@@ -82,12 +101,6 @@ class Identity(SimpleTestCase):
     def test_a_django_that_lacks_a_private_name_is_refused(self):
         with self.assertRaisesMessage(ImproperlyConfigured, "which lacks object._convert_sql_to_tz"):
             internals.require_hooks(object, DatabaseSchemaEditor)
-
-    def test_a_backup_tool_that_would_fall_back_to_fixtures_is_reported(self):
-        with mock.patch("django.apps.apps.is_installed", lambda name: name == "dbbackup"):
-            assert [one.id for one in check_libraries()] == ["quorate.E002"]
-            with self.settings(DBBACKUP_CONNECTORS={"default": {"CONNECTOR": "chosen"}}):
-                assert check_libraries() == []
 
     def test_tickets_do_not_take_it_for_a_server(self):
         assert not tickets.source_named("default").is_postgresql
