@@ -4,20 +4,24 @@ No schema stores these calls. A decimal's *units* are its digits without the poi
 """
 
 import math
+import re
 import sqlite3
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache, reduce
+from itertools import chain
 from typing import Final
 
 from quorate.sqlvalues.decimals import EXACT, number, numeric_divide, printed
+from quorate.sqlvalues.intervals import Interval, read_interval
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.times import EPOCH
 from quorate.sqlvalues.zones import to_local, to_utc, zone_named
 
 LOW_BIT_COUNT: Final = 32
 SHIFT_LENGTH: Final = len("+01:00")
-_PIECE_LENGTH: Final = 1 << 16
+_PIECE: Final = re.compile(r"[^,].{0,65536}+[^,]*+")
 # From 1970 to the end of 2069.
 _DAY_COUNT: Final = 36_528
 # No zone has changed its offset twice within this many days.
@@ -48,20 +52,25 @@ def _correction(text: str, counted: int, scale: int) -> str:
     return printed(EXACT.subtract(number(text), EXACT.scaleb(counted, -scale)))
 
 
-def _added(total: Decimal, listed: str) -> Decimal:
-    start = 0
-    while start < len(listed):
-        end = listed.find(",", start + _PIECE_LENGTH)
-        if end < 0:
-            end = len(listed)
-        total = reduce(EXACT.add, map(number, listed[start:end].split(",")), total)
-        start = end + 1
-    return total
+def _items(listed: str) -> Iterator[Decimal]:
+    """Read the result of `group_concat` in pieces, so that only few of its decimals exist at a time."""
+    pieces = (one[0].split(",") for one in _PIECE.finditer(listed))
+    return map(number, chain.from_iterable(pieces))
+
+
+@function(is_storable=False)
+def _min_of_list(listed: str) -> str:
+    return printed(min(_items(listed)))
+
+
+@function(is_storable=False)
+def _max_of_list(listed: str) -> str:
+    return printed(max(_items(listed)))
 
 
 @function(is_storable=False)
 def _sum_of_list(listed: str) -> str:
-    return printed(_added(number(0), listed))
+    return printed(reduce(EXACT.add, _items(listed)))
 
 
 @function(is_storable=False)
@@ -73,7 +82,18 @@ def _avg_of_list(listed: str) -> str:
 def _sum_of_halves(high: int | None, low: int, scale: int, corrections: str | None = None) -> str | None:
     if high is None:
         return corrections and _sum_of_list(corrections)
-    return printed(_added(EXACT.scaleb((high << LOW_BIT_COUNT) + low, -scale), corrections or ""))
+    total = EXACT.scaleb((high << LOW_BIT_COUNT) + low, -scale)
+    return printed(reduce(EXACT.add, _items(corrections), total) if corrections else total)
+
+
+@function(is_storable=False)
+def _interval_length(text: str) -> float:
+    return _units(str(read_interval(text).length_us), 0)
+
+
+@function(is_storable=False)
+def _interval_of_sums(days: int, microseconds: int) -> str:
+    return str(Interval().plus(Interval(0, days, microseconds), 1))
 
 
 def _shift(offset: timedelta) -> bytes:

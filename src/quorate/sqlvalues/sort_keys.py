@@ -1,8 +1,7 @@
 """Keys that SQLite sorts by their bytes, in place of a collation that it would call for each comparison."""
 
-import bisect
 from decimal import Decimal
-from functools import cache, lru_cache
+from functools import cache, partial
 from typing import Final
 
 from quorate.sqlvalues.collations import equality_key
@@ -17,39 +16,52 @@ PLAIN_PREFIX: Final = "[a-zA-Z0-9 ]" * PREFIX_LENGTH + "*"
 """A pattern for GLOB. The `text_prefix` of such a text is its start, apart from case."""
 _PLAIN: Final = " 0123456789abcdefghijklmnopqrstuvwxyz"
 _COMPLEMENTS: Final = str.maketrans("0123456789", "9876543210")
-_CACHED_LENGTH_MAX: Final = 100
+_ASCII: Final = bytes(range(128)).decode()
 
 
-def _whole_key(text: str) -> bytes:
-    return "\0".join(text_key(text)).encode(errors="surrogatepass")
+def _spelled(names: dict[str, str], weight: int) -> str:
+    """Return the name of a weight, or else a text above all that begin with the name of the next lower one."""
+    lower = max((one for one in names if one <= chr(weight)), default="")
+    if lower == chr(weight):
+        return names[lower]
+    return names.get(lower, "\x01") + f"~{weight:06x}"
 
 
-_cached_key: Final = lru_cache(8192)(_whole_key)
+@cache
+def _plain_spellings() -> Translation:
+    return Translation(partial(_spelled, {weights_of(one): one for one in _PLAIN}))
+
+
+@cache
+def _ranks() -> Translation:
+    """Return spellings for the first weights, of which those of ASCII have one byte."""
+    weights = sorted(set(weights_of(_ASCII)))
+    return Translation(partial(_spelled, {one: chr(rank) for rank, one in enumerate(weights, 2)}))
+
+
+def _levels(text: str) -> list[bytes]:
+    first, *others = text_key(text)
+    return [one.encode() for one in (first.translate(_ranks()), *others)]
+
+
+@cache
+def _ascii_tables() -> tuple[bytes, ...]:
+    """Return the characters without weights, and a table of `bytes.translate` for each level."""
+    ignored = bytes(ord(one) for one in _ASCII if not weights_of(one))
+    tables = (b"".join(_levels(one)[level] or b"\0" for one in _ASCII) + bytes(128) for level in range(3))
+    return ignored, *tables
 
 
 @function(is_storable=False)
 def _text_order(text: str | bytes) -> bytes:
     if isinstance(text, bytes):  # a connection without types has stored it, and SQLite sorts it after all texts
         return b"\xff" + text
-    return _cached_key(text) if len(text) <= _CACHED_LENGTH_MAX else _whole_key(text)
-
-
-@cache
-def _plain_weights() -> str:
-    return weights_of(_PLAIN)
-
-
-def _spelled(weight: int) -> str:
-    """Return the plain character with a weight, or else a text above all that begin with the next lower one."""
-    place = bisect.bisect(_plain_weights(), chr(weight)) - 1
-    if place < 0:
-        return f"\t{weight:06x}"
-    if _plain_weights()[place] == chr(weight):
-        return _PLAIN[place]
-    return f"{_PLAIN[place]}~{weight:06x}"
-
-
-_SPELLINGS: Final = Translation(_spelled)
+    if not text.isascii():
+        return b"\0".join(_levels(text))
+    ignored, letters, accents, cases = _ascii_tables()
+    whole = text.encode()
+    kept = whole.translate(None, ignored)
+    return b"\0".join((kept.translate(letters), kept.translate(accents), kept.translate(cases), whole))
 
 
 @function(is_storable=False)
@@ -57,7 +69,7 @@ def _text_prefix(text: str | bytes) -> str | bytes:
     """Return a key for the first letters. If it is lower than that of another text, so is the whole text."""
     if isinstance(text, bytes):
         return text
-    return weights_of(text)[:PREFIX_LENGTH].translate(_SPELLINGS)
+    return weights_of(text)[:PREFIX_LENGTH].translate(_plain_spellings())
 
 
 @function(is_storable=False)

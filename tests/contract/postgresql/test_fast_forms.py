@@ -69,7 +69,7 @@ GRAMMAR = {
         "<N>::numeric(6, 1); <I>::numeric(20, 2); coalesce(<N>, <I>); coalesce(<N>, <N>, 0); nullif(<N>, 0);"
         "CASE WHEN <B> THEN <N> ELSE <I> END; CASE WHEN <B> THEN <N> WHEN <B> THEN <N> END; greatest(<N>, <N>);"
         "least(<N>, <I>); extract(<E> FROM <T>); extract(<E> FROM <T>); <S>::numeric; <J>::numeric; (<N> % <N>);"
-        "round(<N> / <N>, $2); round(<N> / <I>); (<N> / <N>)::numeric(12, 3); (j ->> 'k')::numeric",
+        "extract(epoch FROM <D>); round(<N> / <N>, $2); round(<N> / <I>); (<N> / <N>)::numeric(12, 3); (j ->> 'k')::numeric",
     ),
     "I": (
         "h; i; i; b; $2; $0; 3000000000",
@@ -100,9 +100,10 @@ GRAMMAR = {
         "(<T>::time > '12:00'); (<J> <O> $'<A>'); (<J> IN ('<A>', '<A>')); (<J> @> $'<A>'); (j @> $'{\"k\": <A>}');"
         "(j @> '{\"é\": 1, \"a.b\": <A>}'); jsonb_exists(<J>, $'k'); (<J> ?| <P>); (<J> ?& <P>); (NOT <B>);"
         "(<S> IN (SELECT u FROM edges WHERE i > 0)); (<J> IS NULL); (<N> IS NULL); (<R> @> <R>); (<R> <@ <R>);"
-        "(<R> && <R>); (j ->> 'k')::bool",
+        "(<D> <O> interval <V>); (<S> = ANY (r)); (<R> && <R>); (j ->> 'k')::bool",
     ),
     "R": ("r; r; '{a}'::text[]; '{}'::text[]; '{1,NULL}'::text[]",),
+    "D": ("(t - m); (<T>::timestamp - m)",),
     "O": ("=; =; <>; <; <=; >; >=; IS DISTINCT FROM",),
     "E": ("year; quarter; month; day; week; isoyear; dow; isodow; doy; hour; minute; second; epoch; century",),
     "U": ("year; quarter; MONTH; week; day; hour; minute; second; decade; never",),
@@ -116,15 +117,16 @@ GRAMMAR = {
 # The rows for which the term has a result.
 ROWS = "FROM edges WHERE id IN ({ids})"
 USES = {
-    "NISTJ": [
+    "NISTJD": [
         f"SELECT id {ROWS} ORDER BY @ DESC, id",
         f"SELECT id {ROWS} ORDER BY @, id LIMIT 40",
         f"SELECT min(id), count(*) {ROWS} GROUP BY @ ORDER BY 1",
         f"SELECT count(DISTINCT @), (SELECT count(*) FROM (SELECT DISTINCT @ {ROWS}) AS own) {ROWS}",
+        f"SELECT DISTINCT ON (v) id FROM (SELECT id, w, @ AS v {ROWS}) AS own ORDER BY v DESC, w, id",
         f"SELECT rank() OVER (ORDER BY @), count(*) OVER (PARTITION BY @) {ROWS} ORDER BY id",
     ],
     "NI": [
-        f"SELECT sum(@), avg(@), sum(@) FILTER (WHERE i > 0) * 2, min(@) = max(@) {ROWS}",
+        f"SELECT sum(@), avg(@), sum(@) FILTER (WHERE i > 0) * 2, min(@), max(@) {ROWS}",
         f"SELECT id / 2, sum(@), avg(@) {ROWS} GROUP BY 1 HAVING sum(@) <> 1.5 ORDER BY coalesce(sum(@), 0), 1",
         f"SELECT sum(@) OVER (ORDER BY id ROWS 1 PRECEDING), avg(@) OVER () {ROWS} ORDER BY id",
         f"SELECT sum(v), sum(v * 2) FROM (SELECT sum(@) AS v {ROWS} GROUP BY id) AS own",
@@ -132,6 +134,7 @@ USES = {
     "SI": [
         f"SELECT array_agg(@ ORDER BY id)::text, string_agg(@::text, u ORDER BY id) {ROWS} GROUP BY id / 2 ORDER BY id / 2"
     ],
+    "D": [f"SELECT sum(@)::text, avg(@)::text {ROWS}"],
     "B": ["SELECT id FROM edges WHERE id IN ({ids}) AND @ ORDER BY id"],
 }
 
@@ -193,7 +196,7 @@ def valid_ids(both, term):
     return [one for one in range(ROW_COUNT) if not both(query, one, one).startswith("error")]
 
 
-@pytest.mark.parametrize("kind", "NIFSTJB")
+@pytest.mark.parametrize("kind", "NIFSTJBD")
 def test_generated_terms_have_the_exact_outcome_in_each_row_and_clause(both, kind):
     seeds = range(sized(quick=6, soak=100))
     valid_count = 0
@@ -220,6 +223,20 @@ def test_an_update_stores_and_refuses_the_same_values(both, assignment):
         )
         both("ROLLBACK")
     assert len(outcomes) > 3
+
+
+def test_quotients_have_all_their_digits(both):
+    rng = random.Random(1)
+    both("CREATE TABLE ratios (a numeric(15, 2), b numeric(15, 3), c numeric, d int8)")
+    digits = [
+        rng.choice([1, -1, 1]) * rng.randint(1, 10 ** rng.randint(0, 12)) for _ in range(sized(quick=600, soak=20_000))
+    ]
+    both(
+        f"INSERT INTO ratios SELECT n * 0.01, lag(n) OVER () * 0.001, n % 7 * 0.5, lead(n) OVER () FROM unnest('{{{str(digits)[1:-1]}}}'::int8[]) AS n"
+    )
+    assert "Decimal" in both(
+        "SELECT a / b, b / a, c / a, a / d, d / 100.0, a / a, round(a / b, 2), round(b / 2, 3) FROM ratios"
+    )
 
 
 def test_a_statement_is_compiled_again_for_parameters_of_another_shape(both):
@@ -263,3 +280,18 @@ def test_plain_words_are_the_tokens_of_their_text():
     assert len(plain) > 100
     for text, words in plain.items():
         assert [("word", one) for one in words] == [one for one in search_tokens.tokens_of(text) if one.kind != "space"]
+
+
+UNUSUAL_STATEMENTS = {
+    "sums": f"SELECT {', '.join(f'sum(p * i) FILTER (WHERE id > {one})' for one in range(700))} FROM edges",
+    "chain": f"SELECT {' + '.join(['p * q'] * 40)}, {' - '.join(['id'] * 60)} FROM edges",
+    "nest": f"SELECT {'upper(lower(' * 15}s{'))' * 15} FROM edges",
+    "list": f"SELECT j IN ({', '.join(repr(str(one)) for one in range(1100))}) FROM edges",
+    "aggregate": "SELECT CASE WHEN count(*) > 0 THEN r END @> '{a}' FROM edges GROUP BY id ORDER BY id",
+    "protected": "SELECT count(*) FROM edges AS e WHERE id > 9 AND NOT EXISTS (SELECT 1 FROM edges WHERE h = e.id AND 1 / h > 0)",
+}
+
+
+@pytest.mark.parametrize("name", UNUSUAL_STATEMENTS)
+def test_fast_forms_add_no_error_to_a_statement(both, name):
+    assert both(UNUSUAL_STATEMENTS[name]).startswith("[(")

@@ -345,6 +345,8 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         if call.is_distinct or call.order:
             raise unsupported("DISTINCT or ORDER BY in the arguments of a window function")
         over += f" OVER ({_window(call.window, scope)})"
+    if fast := fast_aggregate(call, arguments, order, over, scope):
+        return fast
     if name == "count" and len(arguments) <= 1:
         counted = "".join(
             distinct_argument(one, scope) if call.is_distinct else one.stored or one.sql for one in arguments
@@ -388,8 +390,6 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         raise sql_error("42809", f"there is no aggregate or window function {name}")
     if call.is_distinct and not order and name.endswith("_agg") and arguments:  # PostgreSQL sorts to find duplicates
         order = f" ORDER BY {arguments[0].ordered} NULLS LAST"
-    if fast := fast_aggregate(call, arguments, order, over, scope):
-        return fast
     return aggregated(name, arguments, is_distinct=call.is_distinct, order=order, over=over)
 
 

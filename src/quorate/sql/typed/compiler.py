@@ -75,7 +75,6 @@ def compile_tree(
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
     unit = Unit(relations, compile_term, compile_query, types, values, tree=tree, is_stored=is_stored)
-    unit.has_fast_forms = not is_stored and len(values) == len(types) and wants_fast_forms(tree, relations, len(values))
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True
@@ -85,6 +84,7 @@ def compile_tree(
 def compile_in(scope: Scope, tree: nodes.Query | nodes.Change, effects: Effects) -> Compiled:
     """Compile a statement in its outermost scope."""
     unit = scope.unit
+    unit.has_fast_forms = wants_fast_forms(tree, unit)
     if isinstance(tree, nodes.Change):
         text, columns, skipped, query, steps = compile_change(tree, scope, effects)
     else:

@@ -21,7 +21,7 @@ _SPELLINGS: Final = (
 
 def key_lookups(condition: nodes.Term, scope: Scope) -> list[str]:
     """Return tests on stored keys that each row passes for which a compiled condition is true."""
-    if scope.unit.is_stored or not any(one.relation and one.relation.stored_keys for one in scope.sources):
+    if scope.unit.is_stored or not any(one.stored_keys for one in scope.unit.tables):
         return []
     tests = [one.stored for one in _keys_for(scope.unit.facts.value(condition), scope)]
     match condition:
@@ -70,6 +70,9 @@ def _comparisons(left: nodes.Term, operator: str, others: list[nodes.Term], scop
 
 
 def _keys_for(value: Value, scope: Scope) -> list[StoredKey]:
+    inner = value.inner_native
+    if inner and inner.is_indexed and inner.index_terms and value.type.name in ("float8", "numeric"):
+        return [StoredKey(value.sql, value.sql, library.collation_of(value.type))]  # SQLite merges its subquery
     found = []
     for source in scope.sources:
         for key in source.relation.stored_keys if source.relation and source.qualifier else ():

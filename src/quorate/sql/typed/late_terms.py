@@ -31,7 +31,8 @@ IMMOVABLE: Final = Role.AGGREGATE | Role.WINDOW | Role.SET | Role.FOREIGN | Role
 """What may have another meaning in a subquery."""
 
 
-def _may_fail(term: object) -> bool:
+def may_fail(term: object) -> bool:
+    """Return whether a node itself raises an error for some values."""
     if isinstance(term, nodes.Cast):
         return term.type.name != TEXT.name
     if isinstance(term, nodes.FunctionCall):
@@ -44,14 +45,14 @@ def computed_columns(expressions: Iterable[str]) -> frozenset[str]:
     terms: list[nodes.Term] = []
     for text in filter(None, expressions):
         with contextlib.suppress(sqlite3.Error):  # it has SQLite's syntax, so no typed query repeats it
-            terms += filter(_may_fail, walk(Parser(text).expression(), _may_fail))
+            terms += filter(may_fail, walk(Parser(text).expression(), may_fail))
     return frozenset(folded(one.column) for one in walk(terms) if isinstance(one, nodes.Reference))
 
 
 def may_have_late_terms(all_nodes: list[object]) -> bool:
     """Return whether some queries have a condition, and a term with a column that may fail."""
     has_condition = any(isinstance(one, nodes.Select) and one.where for one in all_nodes)
-    return has_condition and any(isinstance(one, nodes.Reference) for one in walk(list(filter(_may_fail, all_nodes))))
+    return has_condition and any(isinstance(one, nodes.Reference) for one in walk(list(filter(may_fail, all_nodes))))
 
 
 def late_terms(term: nodes.Term, scope: Scope) -> Iterator[nodes.Term]:
@@ -60,7 +61,7 @@ def late_terms(term: nodes.Term, scope: Scope) -> Iterator[nodes.Term]:
     is_view = unit.is_stored and isinstance(unit.tree, nodes.Query)  # its text has to fit later indexes
     if is_view or id(term) in unit.facts.replaced:
         return
-    if _may_fail(term) and _can_wait(term, scope):
+    if may_fail(term) and _can_wait(term, scope):
         yield term
         return
     parts: list[nodes.Term] = []

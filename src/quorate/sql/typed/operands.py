@@ -56,8 +56,8 @@ class Value(NamedTuple):
     table_column: tuple[str, str] | None = None
     # Only in a statement with fast forms.
     native: Native | None = None
-    # Whether it is a decimal from a subquery, with the same number of places in all rows.
-    has_fixed_places: bool = False
+    # For a column of a subquery: what it is in there. Those texts are not valid outside.
+    inner_native: Native | None = None
 
     def note_use(self, target: SqlType, collation: str = "", *, is_varchar: bool = False) -> None:
         """See `DeclaredType.decide`."""
@@ -89,7 +89,7 @@ class Value(NamedTuple):
         """Like `collated`, but cheaper and only for equality. No index has this collation."""
         if self.is_in_dictionary_order:
             return _with_collation(self.sql, EQUALITIES[self.type.name])
-        if self.has_fixed_places or (self.native and self.native.has_fixed_places):
+        if any(one and one.has_fixed_places for one in (self.native, self.inner_native)):
             return _with_collation(self.sql, "binary")
         return self.collated
 

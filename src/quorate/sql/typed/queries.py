@@ -168,7 +168,7 @@ def _by_column(rows: list[list[Value]], what: str) -> list[list[Value]]:
     columns = [unified(column, what) for column in zip(*rows, strict=True)]
     for column in columns:
         column[0] = column[0]._replace(
-            is_nullable=any(one.is_nullable for one in column), native=None, has_fixed_places=False
+            is_nullable=any(one.is_nullable for one in column), native=None, inner_native=None
         )
     return list(map(list, zip(*columns, strict=True)))
 

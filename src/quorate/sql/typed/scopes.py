@@ -202,6 +202,8 @@ class Scope:
     using: dict[int, list[nodes.Term]] = field(default_factory=dict)
     has_aggregate: bool = False
     has_window: bool = False
+    # Whether its terms are computed after GROUP BY from now on.
+    has_groups: bool = False
     # The calls that return sets, with their aliases in FROM. None where no such call may be.
     sets: dict[str, str] | None = None
     # Whether a subquery uses one of its aggregates or window functions, which must then be computed first.

@@ -5,7 +5,7 @@ from contextlib import closing
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.clauses import fast_group, fast_order, merges_by_index
-from quorate.sql.typed.fast.subqueries import with_own_index
+from quorate.sql.typed.fast.ties import conditions_of, expression_lookups, with_own_index
 from quorate.sql.typed.grouping import check_distinct, check_distinct_on, check_grouped
 from quorate.sql.typed.late_terms import IMMOVABLE, delayed, late_terms
 from quorate.sql.typed.operands import Value
@@ -77,6 +77,7 @@ class _Clauses:
             self._keep_outer_joins()
         scope.windows = select.windows
         scope.sets = {}
+        scope.has_groups = bool(select.group)
         self.outputs = compile_outputs(select.items, scope)
         self.selects_aggregate = scope.has_aggregate
         keys = [one for term in select.group for one in nodes.fields_of(term)]
@@ -144,14 +145,20 @@ class _Clauses:
     def use_fast_forms(self) -> None:
         """Choose the cheapest way to find, merge and sort the rows."""
         scope = self.scope
-        self.origin = with_own_index(self.origin, self.query, scope)
+        conditions = conditions_of(self.select.origin, self.select.where, scope)
+        lookups = expression_lookups([one for one in scope.sources if not one.is_optional], conditions, scope)
+        if lookups:
+            self.where = " AND ".join([self.where or " WHERE 1", *lookups])
+        else:
+            self.origin = with_own_index(self.origin, conditions, self.query, scope)
         if self.group and not merges_by_index(_terms(self.group), self.order, self.query, scope):
             self.group = fast_group(self.group)
         if self.select.is_distinct and not merges_by_index(_terms(self.outputs), self.order, self.query, scope):
             self.is_equated = True
             self.order = [one._replace(position=0) for one in self.order]  # a position has the collation of its column
-        may_use_index = not (self.group and all(one.fast for one in self.group))
+        may_use_index = not (self.group and all(one.fast and not one.value.form for one in self.group))
         self.order = fast_order(self.order, self.query, scope, may_use_index=may_use_index)
+        self.distinct = fast_order(self.distinct, self.query, scope, may_use_index=may_use_index)
 
     # -- in one SELECT --------
 
@@ -255,7 +262,10 @@ class _Clauses:
                 aggregates.append(call)
         rows = stages.begin(aggregates, self.after_grouping)
         if self.group:
-            stages.end(rows._replace(after=rows.after + _group_by(self._keys_again(self.group))))
+            keys = self._keys_again(self.group)
+            if any(one.fast for one in self.group):
+                keys = fast_group(keys)
+            stages.end(rows._replace(after=rows.after + _group_by(keys)))
         else:
             stages.end(_as_one_group(rows))
         stages.where = self._having("WHERE")

@@ -9,7 +9,7 @@ from quorate.sql.typed.key_lookups import as_indexed
 from quorate.sql.typed.operands import Value, sort_key
 from quorate.sql.typed.scopes import Output, Rows, Scope
 from quorate.sqlcore import folded
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import DYNAMIC, sql_error
 
 
 class QueryKey(NamedTuple):
@@ -71,14 +71,24 @@ def sorted_rows(rows: Rows, keys: list[QueryKey], order: list[nodes.SortKey]) ->
     return rows._replace(after=f"{rows.after} ORDER BY {items}", is_plain=is_plain)
 
 
+def _as_columns(keys: list[QueryKey]) -> list[Value]:
+    """A column without a type keeps the collation of its text."""
+    columns = []
+    for key in keys:
+        columns += [Value(one, DYNAMIC, key.value.is_nullable) for one in key.fast] or [key.value]
+    return columns
+
+
 def first_of_each(rows: Rows, distinct: list[QueryKey], keys: list[QueryKey], order: list[nodes.SortKey]) -> Rows:
     """Compile DISTINCT ON. Like PostgreSQL, it also sorts by the expressions that ORDER BY leaves out."""
     width = len(rows.columns)
-    inner = rows._replace(columns=[*rows.columns, *(one.value for one in keys + distinct)]).wrapped()
+    order = [how for key, how in zip(keys, order, strict=True) for _ in _as_columns([key])]
+    partition = _as_columns(distinct)
+    inner = rows._replace(columns=[*rows.columns, *_as_columns(keys), *partition]).wrapped()
     ascending = nodes.SortKey(nodes.Star(), is_descending=False, has_nulls_first=False)
-    pairs = zip(inner.columns[width:], order + [ascending] * len(distinct), strict=True)
+    pairs = zip(inner.columns[width:], order + [ascending] * len(partition), strict=True)
     by = " ORDER BY " + ", ".join(sort_key(one.ordered, one, how) for one, how in pairs)
-    rank = f"row_number() OVER (PARTITION BY {', '.join(one.ordered for one in inner.columns[-len(distinct) :])}{by})"
+    rank = f"row_number() OVER (PARTITION BY {', '.join(one.ordered for one in inner.columns[-len(partition) :])}{by})"
     return Rows(
         inner.columns[:width],
         after=f" FROM (SELECT *, {rank} AS _rank{inner.after}) WHERE _rank = 1{by}",

@@ -6,6 +6,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.fast.columns import passed_on, table_source
+from quorate.sql.typed.fast.ties import expression_lookups
 from quorate.sql.typed.late_terms import may_have_late_terms
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
@@ -290,6 +291,8 @@ def _join(join: nodes.Join, scope: Scope, *, is_hidden: bool) -> str:
         sides.namespaces = [left, right]
         sides.is_outer_join = join.kind != "inner"
         conditions.append(compile_filter(join.condition, sides))
+        if join.kind == "left" and isinstance(join.right, nodes.FromItem):
+            conditions += expression_lookups(scope.sources[-1:], nodes.conjuncts_of(join.condition), sides)
     for source in {"left": scope.sources[middle:], "right": scope.sources[start:middle]}.get(join.kind, ()):
         source.join_conditions += [join.condition] if join.condition else scope.using[id(join)]
     joined = Joined(left, right, JoinAlias(folded(join.using_alias), merged))

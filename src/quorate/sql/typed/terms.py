@@ -9,8 +9,8 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
-from quorate.sql.typed.fast.conditions import day_ranges, shared_equalities, with_constants_once
-from quorate.sql.typed.fast.subqueries import exists_as_membership
+from quorate.sql.typed.fast.conditions import day_ranges, shared_tests, with_constants_once
+from quorate.sql.typed.fast.natives import plain
 from quorate.sql.typed.fast.terms import with_fast_form
 from quorate.sql.typed.key_lookups import key_lookups
 from quorate.sql.typed.late_terms import delayed, late_terms
@@ -98,7 +98,7 @@ def names_one_row(term: Term, scope: Scope) -> bool:
 def _indexed_filter(term: Term, scope: Scope) -> str:
     if isinstance(term, Operation) and term.name in ("and", "or"):
         text = _chained(term.name, [_indexed_filter(one, scope) for one in _merged(term, scope)])
-        return _chained("and", [*shared_equalities(term, scope), text])
+        return _chained("and", [*shared_tests(term, scope), text])
     condition = with_constants_once(term, _truth(term, scope), scope)
     if scope.unit.facts.has(term, Role.VOLATILE):  # a lookup repeats its operands
         return condition.sql
@@ -263,8 +263,6 @@ def _case(term: nodes.Case, scope: Scope) -> Value:
 def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
     rows = scope.rows(term.query)
     if term.use == "exists":
-        if membership := exists_as_membership(term.query, scope):
-            return membership
         if rows.volatility:
             first = scope.rows(_for_existence(term.query, scope)).wrapped()
             rows = first._replace(after=first.after + " LIMIT 1", volatility=rows.volatility).kept(scope.unit)
@@ -433,10 +431,14 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         scope.move_into_subquery(term.right)
         elements = applied("unnest", [array])
         columns = [one._replace(is_varchar=array.is_varchar) for one in set_columns(elements, alias)]
+        if scope.unit.has_fast_forms:
+            columns = [one._replace(native=plain(one.sql)) for one in columns]
         rows = Rows(columns, after=f" FROM json_each((SELECT {elements.sql})) AS {alias}")
     if is_membership:
         first, second = _compared([left, rows.columns], "=", scope)
         sql = f"({_row(first)} {'NOT ' * term.is_all}IN ({rows.text(second)}))"
+        if scope.unit.has_fast_forms and len(left) > 1 and not any(one.is_nullable for one in left + rows.columns):
+            return Value(sql, BOOL, is_nullable=False)
     else:
         scope.move_into_subquery(term.left)
         tests = [_test_of_each(term.operator, left, rows.columns, scope)]
@@ -472,6 +474,14 @@ def _connected(term: Operation, scope: Scope) -> Value:
     return Value(short_circuit(term.name, constants + texts), BOOL)
 
 
+def _negated(term: Term, scope: Scope) -> Value:
+    test = _truth(term, scope)
+    if isinstance(term, nodes.Quantified) and not test.is_nullable:
+        # For NOT IN, SQLite would read the whole list for each row that it lacks, in search of NULL.
+        return Value(f"iif({test.sql}, 0, 1)", BOOL)
+    return Value(f"(NOT {test.sql})", BOOL)
+
+
 def _operation(term: Operation, scope: Scope) -> Value:
     name, operands = term.name, term.operands
     if name in _COMPARISONS:
@@ -485,7 +495,7 @@ def _operation(term: Operation, scope: Scope) -> Value:
             tests = [f"pg_record_test({fields[0].sql}, {literal(name)})"]
         return Value(_chained("and", tests), BOOL, is_nullable=False)
     if name == "not":
-        return Value(f"(NOT {_truth(operands[0], scope).sql})", BOOL)
+        return _negated(operands[0], scope)
     if name in ("in", "array"):
         return _in_list(term, scope) if name == "in" else _array(operands, scope)
     if name == "&&" and (overlap := overlap_of(operands)):

@@ -12,6 +12,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.arrays import PLAIN_ELEMENTS
 from quorate.sql.typed.fast.casts import converted
+from quorate.sql.typed.fast.comparisons import may_be_indexed
 from quorate.sql.typed.fast.decimals import of_units, units_of
 from quorate.sql.typed.fast.natives import Native, Units, unless
 from quorate.sql.typed.operands import INTEGERS, Value
@@ -19,7 +20,7 @@ from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.announced_types import common_varchar
 from quorate.sqlcore import folded
-from quorate.sqlvalues import TEXT, SqlType, shortcuts
+from quorate.sqlvalues import TEXT, SqlType, intervals, shortcuts
 
 _NUMERIC: Final = SqlType("numeric")
 _TYPES: Final = {"sum": ("int8", "numeric"), "avg": (*INTEGERS, "numeric")}
@@ -44,12 +45,26 @@ def fast_aggregate(
         case "array_agg", [kind] if kind in PLAIN_ELEMENTS and call.window is None and arguments[0].native:
             announced = common_varchar(arguments, SqlType(kind).array)
             # The empty text removes the mark by which SQLite's functions would embed it as a document.
-            return Value(
-                f"nullif(json_group_array({texts}){over} || '', '[]')", SqlType(kind).array, announced=announced
-            )
+            sql = f"nullif(json_group_array({texts}){over} || '', '[]')"
+            return Value(sql, SqlType(kind).array, announced=announced)
+        case "min" | "max", ["numeric"] if call.window is None and not order and not arguments[0].form:
+            # Beside SQLite's own, a bare column of an untyped table comes from the same row.
+            if all(one.is_typed for one in unit.tables) and not may_be_indexed(call.arguments[0], scope):
+                return Value(f"pg_{name}_of_list(group_concat({texts}){over})", _NUMERIC)
+        case "sum" | "avg", ["interval"] if call.window is None and not order and arguments[0].native:
+            return _sum_of_durations(name, arguments[0].native.microseconds, over)
         case _, [kind] if kind in _TYPES.get(name, ()) and not order:
             return _sum(call, name, converted(arguments[0], _NUMERIC), over, scope)
     return None
+
+
+def _sum_of_durations(name: str, length: str, over: str) -> Value | None:
+    if not length:
+        return None
+    sql = f"pg_interval_of_sums(sum({length} / {intervals.DAY_US}){over}, sum({length} % {intervals.DAY_US}){over})"
+    if name == "avg":
+        sql = f"pg_interval_divide({sql}, count({length}){over})"
+    return Value(sql, SqlType("interval"))
 
 
 def _sum(call: nodes.FunctionCall, name: str, number: Value, over: str, scope: Scope) -> Value | None:

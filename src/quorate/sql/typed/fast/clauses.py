@@ -38,7 +38,7 @@ def fast_group(keys: list[QueryKey]) -> list[QueryKey]:
 
 
 def _with_texts(key: QueryKey, texts: list[str]) -> QueryKey:
-    return key if texts == [key.value.ordered] else key._replace(fast=texts)
+    return key if texts == [key.value.ordered] and not key.value.is_stored_in_order else key._replace(fast=texts)
 
 
 def fast_order(keys: list[QueryKey], query: nodes.Query, scope: Scope, *, may_use_index: bool) -> list[QueryKey]:
@@ -70,5 +70,7 @@ def _is_few(count: int) -> bool:
 
 
 def _keeps_few(query: nodes.Query, scope: Scope) -> bool:
+    if isinstance(query.body, nodes.Select) and query.body.distinct_on:
+        return False
     counts = [scope.inner().value(one).native for one in (query.limit, query.offset) if one]
     return bool(query.limit) and all(one and one.peek and one.peek(_is_few) for one in counts)

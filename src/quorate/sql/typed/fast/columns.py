@@ -10,7 +10,7 @@ from quorate.sql.typed.fast.natives import plain
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation, Relations
+from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
@@ -20,11 +20,13 @@ from quorate.sqlvalues import DYNAMIC
 _PARAMETER_COUNT_MAX: Final = 200
 
 
-def wants_fast_forms(tree: nodes.Query | nodes.Change, relations: Relations, parameter_count: int) -> bool:
+def wants_fast_forms(tree: nodes.Query | nodes.Change, unit: Unit) -> bool:
     """Return whether a statement may compute much. The driver also knows a write of one row by its plain text."""
+    if unit.is_stored or unit.relations is None or len(unit.values) != len(unit.types):
+        return False
     if isinstance(tree, nodes.Query):
         return not tree.locking
-    if parameter_count > _PARAMETER_COUNT_MAX:
+    if len(unit.values) > _PARAMETER_COUNT_MAX:
         return False
     if any(isinstance(one, nodes.Select) for one in walk(tree)) or tree.origin:
         return True
@@ -34,7 +36,7 @@ def wants_fast_forms(tree: nodes.Query | nodes.Change, relations: Relations, par
     for condition in nodes.conjuncts_of(tree.where) if tree.where else ():
         if isinstance(condition, nodes.Operation) and condition.name == "=":
             given |= {folded(one.column) for one in walk(condition) if isinstance(one, nodes.Reference)}
-    table = relations.relation(folded(str(tree.target.origin)))
+    table = unit.relations.relation(folded(str(tree.target.origin)))
     return table is not None and not any(one.is_unique and given.issuperset(one.columns) for one in table.indexes)
 
 
@@ -77,7 +79,7 @@ def _index_terms(table: Relation, source: Source, outer: Unit) -> frozenset[str]
 def passed_on(column: Value, sql: str) -> Value:
     """Return a column of a subquery. SQLite may copy its expression to each use, so only a cheap one is native."""
     inner = column.native
-    value = column.renamed(sql)._replace(has_fixed_places=inner is not None and inner.has_fixed_places)
+    value = column.renamed(sql)._replace(inner_native=column.inner_native or inner)
     if inner is None or not inner.is_column or inner.index_terms:
         return value
     return value._replace(native=plain(sql)._replace(is_column=True, is_indexed=inner.is_indexed and not column.form))

@@ -15,13 +15,15 @@ from quorate.sql.typed.scopes import Scope
 from quorate.sqlvalues import SqlType
 
 SWAPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+# Some forms of IN have an OR for each item.
+_CHAIN_LENGTH_MAX: Final = 30
 _ROUNDINGS: Final = {">": "ROUND_FLOOR", "<=": "ROUND_FLOOR", "<": "ROUND_CEILING", ">=": "ROUND_CEILING"}
 
 
 def may_be_indexed(term: nodes.Term, scope: Scope) -> bool:
     """Return whether an index might serve a compiled term, for which it has to keep its collation."""
     facts = scope.unit.facts
-    if native := facts.value(term).native:
+    if native := facts.value(term).native or facts.value(term).inner_native:
         return native.is_indexed
     if isinstance(term, nodes.Subquery):
         return False
@@ -60,14 +62,19 @@ def fast_comparison(term: nodes.Operation, scope: Scope) -> Native | None:
     if any(one.native and one.native.is_indexed and one.native.index_terms for one in given):
         return None
     are_fixed = all(_is_fixed(one, scope) for one in terms[1:])
-    if name == "numeric":
-        return _with_fixed_decimals(values, operator) if are_fixed else _of_decimals(values, operator)
-    if name == "jsonb" and are_fixed and not first.is_indexed:
+    if name == "numeric" and are_fixed:
+        return _with_fixed_decimals(values, operator)
+    if name == "numeric" and len(values) <= _CHAIN_LENGTH_MAX:
+        return _of_decimals(values, operator)
+    if name == "interval" and are_fixed and first.microseconds:
+        lengths = [_once(f"pg_interval_length({one.sql})", one) for one in values[1:]]
+        return Native(_test(first.microseconds, operator, lengths))
+    if name == "jsonb" and are_fixed and not first.is_indexed and len(values) <= _CHAIN_LENGTH_MAX:
         return _with_documents(first, operator, values[1:])
     is_local = name == "timestamptz" and ZONE.get()
     if given[0].type.name == "date" and name in ("timestamp", "timestamptz") and are_fixed and not is_local:
         days = [_once(f"replace({one.sql}, ' 00:00:00', '')", one) for one in values[1:]]
-        return Native(_test(first.guarded, operator, days))
+        return Native(_test(f"{first.guarded} COLLATE binary", operator, days))
     if name == "float8" and any(one.type.name == "numeric" for one in given):
         left, *others = map(_best, values)
         return Native(_test(left, operator, others))

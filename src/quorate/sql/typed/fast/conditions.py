@@ -1,5 +1,7 @@
 """Tests that follow from a condition, and by which SQLite finds its rows sooner."""
 
+from typing import Final
+
 from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.casts import converted
 from quorate.sql.typed.fast.comparisons import SWAPPED
@@ -7,20 +9,37 @@ from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import Scope
 from quorate.sqlvalues import SqlType
 
+_BRANCH_COUNT_MAX: Final = 16
 
-def shared_equalities(condition: nodes.Operation, scope: Scope) -> list[str]:
-    """Return the equalities of columns that each branch of a compiled OR has. Without them, a join tries all pairs."""
-    facts = scope.unit.facts
-    if condition.name != "or" or not (scope.unit.has_fast_forms and len(condition.operands) > 1):
+
+def shared_tests(condition: nodes.Operation, scope: Scope) -> list[str]:
+    """Return a test for each column that all branches of a compiled OR equate with something.
+
+    Without it, SQLite would join all the tables of the condition first, perhaps by trying all pairs.
+    """
+    if condition.name != "or" or not scope.unit.has_fast_forms or len(scope.unit.tables) < 2:
         return []
-    first, *others = map(nodes.conjuncts_of, condition.operands)
+    branches = list(map(nodes.conjuncts_of, condition.operands))
+    if not 1 < len(branches) <= _BRANCH_COUNT_MAX or all(len(one) == 1 for one in branches):
+        return []
+    equalities = [_equalities(one, scope) for one in branches]
     found = []
-    for test in first:
+    for columns in equalities[0]:
+        if all(columns in one for one in equalities):
+            texts = [one[columns] for one in equalities]
+            found.append(texts[0] if len(columns) == 2 else f"({' OR '.join(texts)})")
+    return found
+
+
+def _equalities(tests: list[nodes.Term], scope: Scope) -> dict[frozenset[str], str]:
+    """Return those of a column with another or with a constant, by the texts of their columns."""
+    facts = scope.unit.facts
+    found = {}
+    for test in tests:
         match test:
-            case nodes.Operation("=", [nodes.Reference() as left, nodes.Reference() as right]):
-                swapped = nodes.Operation("=", [right, left])
-                if facts.is_compiled(test) and all(test in one or swapped in one for one in others):
-                    found.append(facts.value(test).sql)
+            case nodes.Operation("=", [nodes.Reference(), nodes.Reference() | nodes.Constant() | nodes.Parameter()]):
+                columns = (facts.value(one).sql for one in test.operands if isinstance(one, nodes.Reference))
+                found[frozenset(columns)] = facts.value(test).sql
     return found
 
 

@@ -48,7 +48,7 @@ def units_of(number: Native, kind: SqlType) -> Units:
     if kind.modifiers and 0 < kind.modifiers[1] <= SCALE_MAX:
         scale = kind.modifiers[1]
         places = str(scale)
-        is_other = f"substr({sql}, -{scale + 1}, 1) <> '.' COLLATE binary"
+        is_other = f"substr({sql}, -{scale + 1}, 1) COLLATE binary <> '.'"
     units = _nearest(sql, scale)
     return Units(units, scale, places, _TEXT_BOUND, (is_other, is_beyond(units, _TEXT_BOUND)))
 
@@ -99,21 +99,6 @@ def _addition(call: Application) -> Native | None:
         places = str(scale)
     doubts = merged([left.doubts, right.doubts])
     return of_units(Units(f"({left.sql} {call.name} {right.sql})", scale, places, left.bound + right.bound, doubts))
-
-
-def quotient(dividend: Units, divisor: Units, scale: int) -> Native | None:
-    """Return a quotient that is cut after some places, for a rounding to fewer.
-
-    PostgreSQL first rounds it to at least 16 digits. That changes none of these places if they have at most 14 digits
-    before the division.
-    """
-    common = max(dividend.scale, divisor.scale + scale)
-    if common > SCALE_MAX:
-        return None
-    left = rescaled(dividend, common)
-    right = rescaled(divisor, common - scale)
-    doubts = merged([left.all_doubts, right.all_doubts, (is_beyond(left.sql, _TEXT_BOUND), f"{right.sql} = 0")])
-    return of_units(Units(f"({left.sql} / {right.sql})", scale, str(scale), _TEXT_BOUND, doubts))
 
 
 @rule("*", "numeric numeric")

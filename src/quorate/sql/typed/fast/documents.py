@@ -119,7 +119,7 @@ def _as_integer(call: Application) -> Native:
     (part,) = call.operands
     text = part.guarded
     sql = f"(CAST({text} AS INTEGER) + 0)"
-    doubt = f"{sql} || '' <> {text} COLLATE binary"
+    doubt = f"{text} COLLATE binary <> {sql} || ''"
     if part.document:
         sql = f"({_scalar(part)} | 0)"
         doubt = f"{_kind(part)} <> 'integer'"
@@ -161,8 +161,8 @@ def _class_of(text: str) -> str:
 def _test(whole: Native, steps: str, operator: str, kind: str, constant: str) -> Native:
     """Compare a part with a scalar. The result is NULL if the part is missing."""
     if kind == "word":
-        return Native(f"({_spelling(whole, steps)} = {constant} COLLATE binary)")
-    test = f"{_scalar(whole, steps)} {operator} ({constant} ->> '$') COLLATE binary"
+        return Native(f"({_spelling(whole, steps)} COLLATE binary = {constant})")
+    test = f"{_scalar(whole, steps)} COLLATE binary {operator} ({constant} ->> '$')"
     if kind == "string":
         return Native(f"({test} AND {_kind(whole, steps)} = 'text')")
     is_unusual = _is_no_short_number(_spelling(whole, steps))

@@ -30,7 +30,9 @@ def table_column(term: nodes.Term, scope: Scope) -> TableColumn | None:
     return None
 
 
-def _decimal_keys(value: Value) -> list[str]:
+def _number_keys(value: Value) -> list[str]:
+    if value.native and value.native.microseconds:
+        return [value.native.microseconds]
     if value.type.name != "numeric" or value.is_stored_in_order:
         return [value.ordered]
     if value.native is None:
@@ -49,7 +51,9 @@ def equality_keys(value: Value) -> list[str]:
     """Return keys that are all equal exactly if two values are."""
     if value.type.name == "jsonb" and value.native:
         return [identity_of(value.native)]
-    return [value.equated] if value.is_in_dictionary_order or value.has_fixed_places else _decimal_keys(value)
+    if value.is_in_dictionary_order or (value.inner_native and value.inner_native.has_fixed_places):
+        return [value.equated]
+    return _number_keys(value)
 
 
 def order_keys(value: Value, *, keeps_few: bool = False) -> list[str]:
@@ -59,7 +63,7 @@ def order_keys(value: Value, *, keeps_few: bool = False) -> list[str]:
     compares most of them once, and their first letters decide.
     """
     if not value.is_in_dictionary_order:
-        return _decimal_keys(value)
+        return _number_keys(value)
     sql = f"rtrim({value.sql})" if value.type.name == "bpchar" else value.sql
     if not keeps_few:
         return [f"pg_text_order({sql})"]

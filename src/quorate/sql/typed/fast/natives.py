@@ -46,6 +46,8 @@ class Native(NamedTuple):
     units: Units | None = None
     # For a timestamp: a cheaper text than `quick`, which may lack the fraction of the second.
     seconds: str = ""
+    # For the difference of two times: its length, without doubts. Its `quick` is the exact text.
+    microseconds: str = ""
     # For a local time or a date: the indexed column from which it comes.
     instant: str = ""
     # For a part of a document, also as text: the whole one, and the path for SQLite's operators.
@@ -66,7 +68,9 @@ class Native(NamedTuple):
         """Return the same value with some text around each way to compute it."""
         units = self.units and self.units._replace(sql=template.format(self.units.sql))
         quick = template.format(self.quick)
-        return Native(quick, self.doubts, template.format(self.exact), units=units, instant=self.instant)
+        exact = template.format(self.exact)
+        microseconds = self.microseconds and template.format(self.microseconds)
+        return Native(quick, self.doubts, exact, units=units, microseconds=microseconds, instant=self.instant)
 
 
 def plain(sql: str) -> Native:

@@ -11,8 +11,9 @@ from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.casts import attempted, calls_python, completed, converted, exactly
 from quorate.sql.typed.fast.choices import of_choice, of_two
 from quorate.sql.typed.fast.comparisons import SWAPPED, fast_comparison
-from quorate.sql.typed.fast.decimals import SCALE_MAX, of_float, quotient, units_of
+from quorate.sql.typed.fast.decimals import SCALE_MAX, of_float, units_of
 from quorate.sql.typed.fast.natives import Native, derived, plain
+from quorate.sql.typed.fast.quotients import cut_quotient, whole_quotient
 from quorate.sql.typed.fast.rules import RULES, Application
 from quorate.sql.typed.operands import Value, common_name
 from quorate.sql.typed.scopes import MARK, Scope, Unit
@@ -50,6 +51,10 @@ def with_fast_form(term: nodes.Term, value: Value, scope: Scope) -> Value:
         return _comparison(term, value, operands, scope)
     if len(natives) < len(terms):
         return value
+    if (value.type.is_array or value.type.name == "jsonb") and unit.facts.has(term, Role.AGGREGATE | Role.WINDOW):
+        return value._replace(native=None)  # the rules of these types put their operands into subqueries
+    if name == "/" and value.type == _NUMERIC:
+        return _quotient(value, operands, unit)
     if name in (*_LOGIC, "case", "coalesce"):
         native = completed(of_choice(term, value, operands), value.sql, natives)
     elif name in ("greatest", "least", "nullif"):
@@ -124,8 +129,17 @@ def _of_cast(value: Value, operand: Value) -> Native | None:
     return result.native if result.sql == value.sql else None
 
 
+def _quotient(value: Value, operands: list[Value], unit: Unit) -> Value:
+    """The result is too costly to be native."""
+    left, right = (converted(one, _NUMERIC) for one in operands)
+    if not (left.native and right.native):
+        return value
+    exact = applied("/", [exactly(left), exactly(right)]).sql
+    sql = whole_quotient(units_of(left.native, left.type), units_of(right.native, right.type), exact)
+    return _with_native(value, completed(Native(sql), exact, [left.native, right.native]), unit)._replace(native=None)
+
+
 def _rounded_quotient(term: nodes.Term, value: Value, operands: list[Value], scope: Scope) -> Native | None:
-    """A quotient of decimals has too many digits for `Units`, unless it is rounded at once."""
     match term:
         case nodes.FunctionCall("round", [nodes.Operation("/", sides), _]) if operands[1].native:
             peek = operands[1].native.peek
@@ -141,7 +155,7 @@ def _rounded_quotient(term: nodes.Term, value: Value, operands: list[Value], sco
     left, right = (converted(scope.unit.facts.value(one), _NUMERIC) for one in sides)
     if not (left.native and right.native) or (left.native.is_constant and right.native.is_constant):
         return None
-    cut = quotient(units_of(left.native, left.type), units_of(right.native, right.type), scale + 1)
+    cut = cut_quotient(units_of(left.native, left.type), units_of(right.native, right.type), scale + 1)
     exact = applied("/", [exactly(left), exactly(right)]).sql
     operand = operands[0]._replace(native=completed(cut, exact, [left.native, right.native]))
     if isinstance(term, nodes.Cast):

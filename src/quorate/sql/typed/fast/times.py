@@ -4,7 +4,7 @@ import re
 from typing import Final
 
 from quorate.sql.typed.fast.decimals import of_units
-from quorate.sql.typed.fast.natives import Native, Units, derived
+from quorate.sql.typed.fast.natives import Native, Units, derived, merged, unless
 from quorate.sql.typed.fast.numbers import is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
 from quorate.sql.typed.local_times import ZONE
@@ -155,9 +155,26 @@ def _field(call: Application) -> Native | None:
             return derived(f"({sql} + 0.0)", [time])
         return of_units(Units(sql, 0, "0", 9999, time.doubts))
     if unit in _WITH_MICROSECONDS and call.name == "extract":
-        sql = f"({_WITH_MICROSECONDS[unit].format(time.seconds)} * 1000000 + substr({time.quick}, 21))"
-        return of_units(Units(sql, 6, "6", 10**18, time.doubts))
+        return of_units(Units(_microseconds(time, unit), 6, "6", 10**18, time.doubts))
     return None
+
+
+def _microseconds(time: Native, unit: str = "epoch") -> str:
+    return f"({_WITH_MICROSECONDS[unit].format(time.seconds)} * 1000000 + substr({time.quick}, 21))"
+
+
+@rule("-", "timestamp timestamp", "timestamptz timestamptz")
+def _time_between(call: Application) -> Native:
+    late, early = map(_finite, call.operands)
+    quick = f"({_microseconds(late)} - {_microseconds(early)})"
+    length = unless(merged([late.doubts, early.doubts]), quick, f"pg_interval_length({call.exact})")
+    return Native(call.exact, microseconds=length)
+
+
+@rule("extract", "text interval")
+def _seconds_between(call: Application) -> Native | None:
+    length = call.operands[1].microseconds
+    return of_units(Units(length, 6, "6", 10**18)) if length and call.known(0, _unit) == "epoch" else None
 
 
 @rule("-", "date date")
