@@ -91,6 +91,14 @@ CREATE FUNCTION no_number() RETURNS int LANGUAGE sql AS 'SELECT NULL::int'
 SELECT nothing(), less(), no_number()
 SELECT * FROM log ORDER BY id
 SELECT * FROM item ORDER BY id
+CREATE FUNCTION as_json(input text) RETURNS jsonb IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN input::jsonb;
+  EXCEPTION WHEN invalid_text_representation THEN RETURN to_jsonb(named(1)); END $$
+CREATE TABLE copied AS SELECT * FROM log
+ALTER TABLE copied ALTER what TYPE jsonb USING as_json(what)
+SELECT * FROM copied ORDER BY id
+?ALTER TABLE item ALTER name TYPE jsonb USING as_json(name)
+?ALTER TABLE copied ALTER id TYPE bigint USING note('a')
+?CREATE TABLE totals AS SELECT total()
 CREATE FUNCTION pg_temp.is_number(t text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN PERFORM t::int; RETURN true;
   EXCEPTION WHEN invalid_text_representation THEN RETURN false; END $$
 DELETE FROM log WHERE pg_temp.is_number(what)

@@ -52,5 +52,4 @@ def test_a_script_has_the_outcomes_of_postgresql(postgresql_url, name):
                 found.append(f"{marked}\n  ours: {ours}\n  real: {theirs}\n  {messages}")
             ours.clear()
             theirs.clear()
-    if found:
-        pytest.fail("\n".join(found), pytrace=False)
+    assert not found, "\n".join(found)

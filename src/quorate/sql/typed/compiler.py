@@ -12,7 +12,7 @@ from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Effects, Relation, Relations, TypedColumn
-from quorate.sql.typed.scopes import MARK, Scope, Unit
+from quorate.sql.typed.scopes import MARK, Scope, StoredFunctions, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.whole_rows import refuse_rows
@@ -46,11 +46,13 @@ def compile_expression(
     row: str = "",
     relations: Relations | None = None,
     allows_subqueries: bool = False,
+    functions: StoredFunctions | None = None,
 ) -> Value:
     """Compile an expression of a definition. With a target, its text is what that column stores."""
     term = (parser := Parser(text)).expression()
     parser.expect_end()
     unit = Unit(relations or relation, compile_term, compile_query, is_stored=True, allows_subqueries=allows_subqueries)
+    unit.functions = functions
     value = Scope(unit, None, [Source.of(relation, relation.name, row)]).value(term)
     return value if target is None else Value(assigned(value, target), target.type)
 

@@ -76,10 +76,12 @@ def _result_calls(tree: object) -> Iterator[nodes.FunctionCall]:
 
 
 class FunctionCalls:
-    """Those of one statement."""
+    """Those of one statement, or without a tree those of an expression that a definition computes at once."""
 
-    def __init__(self, tree: nodes.Query | nodes.Change, catalog: Catalog, marks: Iterator[str]) -> None:
+    def __init__(self, tree: nodes.Query | nodes.Change | None, catalog: Catalog, marks: Iterator[str]) -> None:
         self.is_used = False
+        # What the functions may read.
+        self.tables: set[str] = set()
         self._tree = tree
         self._catalog = catalog
         self._functions = catalog.routines.functions
@@ -107,6 +109,7 @@ class FunctionCalls:
         function = self._functions[folded(call.name)]
         arguments = "".join(f", {one.sql}" for one in self._arguments(function, given, scope))
         reach = self._reach(function)
+        self.tables |= reach.tables
         result = column_for(function.result, self._catalog) if function.result else TypedColumn("", TEXT)
         if id(call) in self._marks:
             self._early[id(call)] = EarlyCall(function, f"SELECT 0{arguments}")

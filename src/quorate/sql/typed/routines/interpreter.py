@@ -173,7 +173,7 @@ class Interpreter:
     def _block(self, block: program.Block) -> str:
         with self._scope({}):
             for one in block.declarations:
-                value = one.value and self._value(one.value)
+                value = None if one.value is None else self._value(one.value)
                 variable = new_variable(one.type, self._services.catalog(), self._variables)
                 if isinstance(variable, Cell):
                     variable.is_required = one.is_required

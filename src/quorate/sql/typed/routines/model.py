@@ -87,8 +87,8 @@ def _definition_in(entry: SchemaEntry) -> FunctionDefinition | TriggerDefinition
 
 def unstorable_call(name: str) -> Exception:
     """Return the error for a call in a schema. Nodes and connections in SQLite's dialect could not compute it."""
-    what = f"the stored function {name} in a default, check, index, view or trigger with BEGIN and END"
-    return unsupported(what, "write out its expression, or call it from a trigger function")
+    what = f"the stored function {name} in a definition, such as a default, check, index or view,"
+    return unsupported(what, "write out its expression, or call it from a statement or a trigger function")
 
 
 class StoredRoutines:

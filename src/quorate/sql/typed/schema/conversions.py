@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.effects import read_tables
+from quorate.sql.typed.routines.function_calls import FunctionCalls
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK
 from quorate.sql.typed.schema.columns import INTEGER_BITS, relation_of, typed_column
 from quorate.sql.typed.schema.editor import Editor
@@ -84,6 +86,18 @@ def untyped_user(editor: Editor, table: TableDefinition, column: str) -> str:
     return names[0] if names else ""
 
 
+def _compiled_using(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str) -> str:
+    catalog = editor.catalog
+    calls = FunctionCalls(None, catalog, iter(()))
+    value = compile_expression(
+        using, relation_of(table), target=typed_column(column), relations=catalog, functions=calls
+    )
+    if folded(table.name) in read_tables(calls.tables, [], catalog):
+        raise unsupported("a function in USING that reads the altered table", "fill a new column with UPDATE")
+    editor.site.routines()  # SQLite's calls have to reach this connection
+    return value.sql
+
+
 def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> None:
     """Run ALTER COLUMN TYPE."""
     old, using = column_in(table, column.name), using or quoted(column.name)
@@ -96,7 +110,7 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
     is_copied = not (_is_wider(old, column) and _is_only_cast(using, column))
     if not old.is_typed and old.type == column.type and old.type.name in ("jsonb", "inet"):  # read without a check
         using = f"CAST(CAST({using} AS text) AS {column.type})"
-    value = compile_expression(using, relation_of(table), target=typed_column(column), relations=editor.catalog).sql
+    value = _compiled_using(editor, table, column, using)
     keys = [(table, one) for one in table.constraints if one.parent and old.name in one.columns]
     keys += [
         pair for pair in editor.catalog.referrers(table.name) if folded(old.name) in map(folded, pair[1].parent_columns)

@@ -43,7 +43,7 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     runners = {"create": _create, "alter": _alter, "drop": _drop, "truncate": tables.truncate}
     runners |= {"comment on": _comment, "set constraints": _set_constraints, "refresh materialized view": refresh}
     runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
-    runners = _OF_ROUTINES | runners
+    runners = {**_OF_ROUTINES, **runners}
     editor = Editor(site, text)
     verb = parser.expect(*runners)
     runners[verb](editor, parser)

@@ -16,6 +16,8 @@ from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.routines.fragments import Fragment
+from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
@@ -40,6 +42,9 @@ def compiled_for(
     schema: TypedSchema, editor: Editor, text: str, rows: Mapping[str, Relation] | None = None
 ) -> Compiled:
     """Compile a statement of a definition."""
+    functions = editor.catalog.routines.functions
+    if functions and (called := Fragment(text).calls.intersection(functions)):
+        raise unstorable_call(min(called))
     return _learning(schema, editor, lambda: compile_statement(text, schema, rows))
 
 
