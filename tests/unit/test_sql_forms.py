@@ -7,7 +7,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sqlcore import MARKED_FORMATS
+from quorate.sqlcore import formats
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +87,7 @@ def test_what_would_be_nearly_right_is_refused(sql, text):
     }.items(),
 )
 def test_only_what_earlier_clients_would_misread_raises_the_format(sql, text, expected):
-    assert MARKED_FORMATS[sql.execute(f"{text}; PRAGMA application_id").fetchone()[0]] == expected
+    assert formats.MARKED_FORMATS[sql.execute(f"{text}; PRAGMA application_id").fetchone()[0]] == expected
 
 
 def test_a_check_of_json_follows_a_column_that_is_named_like_its_keyword(sql):

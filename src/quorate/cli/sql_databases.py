@@ -19,7 +19,7 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
 from quorate.runtime import encryption
 from quorate.sql.files import checked_file, copy_database
-from quorate.sqlcore import MARKED_FORMATS
+from quorate.sqlcore import formats
 
 Opener: TypeAlias = Callable[..., sql.Database]
 """Opens a connection, which ends with the command. Its keywords replace those of the URL."""
@@ -66,7 +66,7 @@ def in_dialect(open_: Opener, dialect: str | None) -> sql.Database:
     if dialect is None:
         database = open_()
         [(mark,)] = database.execute("PRAGMA application_id").fetchall()
-        if mark not in MARKED_FORMATS:
+        if mark not in formats.MARKED_FORMATS:
             return database
     return open_(dialect=dialect or "postgresql")
 

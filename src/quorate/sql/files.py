@@ -15,7 +15,7 @@ from quorate.common.sql_errors import OperationalError
 from quorate.kernel.errors import UsageError
 from quorate.kernel.file_kinds import describe_binary
 from quorate.sql import dbapi
-from quorate.sqlcore import MARKED_FORMATS
+from quorate.sqlcore import formats
 
 Progress = Callable[[int, int], object]
 """Gets the number of bytes that are copied, and their total."""
@@ -92,7 +92,7 @@ def export_file(
 
 def _write(sql: dbapi.Connection, copy: dbapi.Connection, progress: Progress | None) -> None:
     with snapshot(sql), sql._using() as engine:
-        is_typed = engine.pragma("application_id") in MARKED_FORMATS
+        is_typed = engine.pragma("application_id") in formats.MARKED_FORMATS
     if not is_typed:
         copy_database(sql, copy, progress)
         return

@@ -1,6 +1,6 @@
 """What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
 
-from quorate.sqlcore import messages, versions
+from quorate.sqlcore import formats, messages, versions
 from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
 from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
@@ -9,18 +9,15 @@ from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_free
 from quorate.sqlcore.holders import CLIENT_BYTES, describe_holder, holder_name
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
-    EXTENDED_MARK,
     FANOUT,
     FORMAT,
     HEADER_BYTES,
     LAST_PART,
-    MARKED_FORMATS,
     NAME_BYTES,
     NO_TAG,
     PREFIX,
     SCHEMA_COOKIE,
     TAG_BYTES,
-    TYPED_MARK,
     Head,
     Layout,
     ReaderNote,
@@ -58,7 +55,6 @@ from quorate.sqlcore.row_log import (
     replay,
 )
 from quorate.sqlcore.schema import (
-    GUARD_PREFIX,
     ROWID_NAMES,
     TERMS_PREFIX,
     ColumnFacts,

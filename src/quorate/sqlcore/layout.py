@@ -18,19 +18,12 @@ import msgspec
 
 from quorate.common.keys import cleanup_marker
 from quorate.kernel.errors import Refused, UsageError
+from quorate.sqlcore.formats import MARKED_FORMATS
 
 T = TypeVar("T")
 
 FORMAT: Final = b"\x01"
 """The first byte of records and notes of readers. That of a head is its `format`."""
-TYPED_MARK: Final = int.from_bytes(b"Quo2")
-"""The application id of a file of format 2, whose schema may use the functions and collations of `values`.
-
-SQLite changes it in a transaction, and keeps it in VACUUM and in copies. Each commit takes its format from there.
-"""
-EXTENDED_MARK: Final = int.from_bytes(b"Quo3")
-"""That of format 3, whose schema may have definitions that clients of format 2 would skip or misread."""
-MARKED_FORMATS: Final = {TYPED_MARK: 2, EXTENDED_MARK: 3}
 PREFIX: Final = b"quorate:sql:"
 BLOCK_BYTES: Final = 4096
 HEADER_BYTES: Final = 100

@@ -8,13 +8,12 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.sqlcore.exclusions import EXCLUSION_PREFIX, Exclusion, exclusion_of
+from quorate.sqlcore.formats import GUARD_PREFIX
 from quorate.sqlcore.tokens import Tokens, folded, quoted
 
 ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 TERMS_PREFIX: Final = "quorate_terms_"
 """Begins the names of the table and the triggers of a term index. The lock on a row covers its terms."""
-GUARD_PREFIX: Final = "quorate_guard_"
-"""Begins the names of triggers that read and change nothing, but may refuse a write."""
 # FTS3, FTS4, FTS5 and R*Tree keep a virtual table in ordinary ones, whose names have these ends.
 _SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent rowid segdir segments stat".split())  # noqa: SIM905
 _VIRTUAL, _STORED = 2, 3

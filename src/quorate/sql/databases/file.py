@@ -25,7 +25,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import HEADER_BYTES, MARKED_FORMATS, SCHEMA_COOKIE, Changes, Head, View, read_blocks, write_blocks
+from quorate.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View, formats, read_blocks, write_blocks
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
@@ -307,7 +307,7 @@ class DatabaseFile(Plain):
         return False
 
     def _check_mark(self, application_id: str) -> None:
-        wanted = MARKED_FORMATS.get(int(application_id), 1) if application_id.isdecimal() else 1
+        wanted = formats.MARKED_FORMATS.get(int(application_id), 1) if application_id.isdecimal() else 1
         present = (self.view if self.level else self.session.latest_view()).head.format
         if wanted < present:
             raise NotSupportedError(f"application_id cannot be changed, because it marks SQL format {present}")

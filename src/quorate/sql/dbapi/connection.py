@@ -17,7 +17,7 @@ from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import MARKED_FORMATS
+from quorate.sqlcore import formats
 
 _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _new_cursor = partial(Cursor.__new__, Cursor)
@@ -335,7 +335,7 @@ class Connection(BaseConnection):
 
         (cursor := self.cursor()).row_factory = None
         [(number,)] = cursor.execute("PRAGMA application_id").fetchall()
-        mark = [f"PRAGMA application_id = {number};"] if number in MARKED_FORMATS else []
+        mark = [f"PRAGMA application_id = {number};"] if number in formats.MARKED_FORMATS else []
         return (line for lines in (mark, _iterdump(self, **options)) for line in lines)
 
     def serialize(self, *, name: str = "main") -> bytes:

@@ -23,7 +23,7 @@ from quorate.sql.moving.server import PostgresServer
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sqlcore import GUARD_PREFIX, folded, quoted
+from quorate.sqlcore import folded, formats, quoted
 
 FIRST_ROW_COUNT: Final = 20_000
 CREATE_PROGRESS: Final = f"""CREATE TABLE IF NOT EXISTS {PROGRESS_TABLE}
@@ -100,7 +100,9 @@ class TableLoad:
     def _without_triggers(self, engine: apsw.Connection) -> Iterator[None]:
         """The effects of the application's triggers are among the copied rows already. After an error, roll back."""
         attached = self.catalog.attached(self.table.name, "trigger")
-        triggers = [one for one in attached if one.name.startswith(GUARD_PREFIX) or not HELPER.fullmatch(one.name)]
+        triggers = [
+            one for one in attached if one.name.startswith(formats.GUARD_PREFIX) or not HELPER.fullmatch(one.name)
+        ]
         for one in triggers:
             engine.execute(f"DROP TRIGGER {quoted(one.name)}")
         # Old rows need not satisfy a check that is NOT VALID, and SQLite can only ignore all checks.

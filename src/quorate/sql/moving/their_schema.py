@@ -7,8 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from quorate.sql.moving.blueprints import Blueprint, Definition, sequence_options
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
-from quorate.sql.typed.schema.named import EXTENSIONS
+from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.sequences import Run, SequenceRow
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlvalues import DYNAMIC, TEXT, SqlType

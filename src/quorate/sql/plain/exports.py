@@ -12,7 +12,7 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import EXACT, PlainObject, as_number, catalog_of, create, plain_objects
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.sequences import set_last_id
-from quorate.sqlcore import EXTENDED_MARK, TERMS_PREFIX, TYPED_MARK, quoted
+from quorate.sqlcore import TERMS_PREFIX, formats, quoted
 from quorate.sqlvalues import library
 
 _DEFINITIONS: Final = """SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, sql FROM sqlite_schema
@@ -32,7 +32,7 @@ def write_plain(source: apsw.Connection, file: apsw.Connection, progress: Callab
         file.pragma("user_version", source.pragma("user_version"))
         file.execute("CREATE TABLE _quorate_schema (kind text, name text, definition text, last_id int)")
         rows = [(*row, last_ids.get(row[1])) for row in source.execute(_DEFINITIONS)]
-        if source.pragma("application_id") == EXTENDED_MARK:
+        if source.pragma("application_id") == formats.EXTENDED_MARK:
             rows.insert(0, _FORMAT_3)
         file.executemany("INSERT INTO _quorate_schema VALUES (?, ?, ?, ?)", rows)
         for count, one in enumerate(objects, 1):
@@ -49,12 +49,12 @@ def restore_typed(file: apsw.Connection, target: apsw.Connection) -> None:
     for name in ("pg_now", "pg_statement_time", "pg_clock_time"):
         target.create_scalar_function(name, lambda *_: None, deterministic=True)
     with file, target:
-        target.pragma("application_id", TYPED_MARK)
+        target.pragma("application_id", formats.TYPED_MARK)
         target.pragma("user_version", file.pragma("user_version"))
         entries = list(file.execute("SELECT kind, name, definition, last_id FROM _quorate_schema ORDER BY rowid"))
         if _FORMAT_3 in entries:
             entries.remove(_FORMAT_3)
-            target.pragma("application_id", EXTENDED_MARK)
+            target.pragma("application_id", formats.EXTENDED_MARK)
         tables = [one for one in entries if one[0] == "table"]
         for entry in tables + [one for one in entries if one[0] == "trigger" and one[1].startswith(TERMS_PREFIX)]:
             create(target, *entry[:3])

@@ -12,7 +12,7 @@ from quorate.sql.files import copy_database
 from quorate.sql.port.confinement import confine
 from quorate.sql.port.messages import SessionEnd
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlcore import TYPED_MARK
+from quorate.sqlcore import formats
 from quorate.sqlvalues import sql_error
 
 _ALWAYS_THERE: Final = ("postgres",)
@@ -118,7 +118,7 @@ def create_database(login: SessionLogin, reader: Reader, user: str) -> None:
         require_new()
         new.execute("BEGIN IMMEDIATE")
         require_new()
-        new.execute(f"PRAGMA application_id = {TYPED_MARK}")
+        new.execute(f"PRAGMA application_id = {formats.TYPED_MARK}")
         if template in ("template0", "template1"):
             new.commit()
             return

@@ -19,7 +19,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import owned_sequences, owner_view
 from quorate.sql.typed.schema.texts import INTERNAL
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import GUARD_PREFIX, MARKED_FORMATS, Schema, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore import Schema, SchemaEntry, Tokens, folded, formats, quoted
 from quorate.sqlvalues import BOOL, DYNAMIC
 
 StoredRow: TypeAlias = tuple[Any, ...]
@@ -56,7 +56,7 @@ class TableVersion:
             return self.engine.execute(self._select)
         if ";" in Tokens(condition).words:
             raise UsageError(f"--where must be one condition without a semicolon, got {condition!r}")
-        if self.engine.pragma("application_id") in MARKED_FORMATS:
+        if self.engine.pragma("application_id") in formats.MARKED_FORMATS:
             relation = self.catalog.relation(folded(self.name))
             assert relation is not None, "the table exists"
             value = compile_expression(condition, relation, row=_ROW, relations=self.catalog, allows_subqueries=True)
@@ -107,7 +107,9 @@ class TableVersion:
     def without_application_triggers(self) -> Iterator[None]:
         """Remove them for a part of a transaction. After an error, its rollback brings them back."""
         removed = self.application_triggers()
-        removed += [one for one in self.catalog.attached(self.name, "trigger") if one.name.startswith(GUARD_PREFIX)]
+        removed += [
+            one for one in self.catalog.attached(self.name, "trigger") if one.name.startswith(formats.GUARD_PREFIX)
+        ]
         for one in removed:
             self.engine.execute(f"DROP TRIGGER {quoted(one.name)}")
         yield
@@ -165,7 +167,7 @@ def create_again(past: TableVersion, engine: apsw.Connection) -> None:
     """Create a table without rows, with its indexes and triggers, and the sequences and types that it lacks."""
     catalog = past.catalog
     mark = past.engine.pragma("application_id")
-    if MARKED_FORMATS.get(mark, 1) > MARKED_FORMATS.get(engine.pragma("application_id"), 1):
+    if formats.MARKED_FORMATS.get(mark, 1) > formats.MARKED_FORMATS.get(engine.pragma("application_id"), 1):
         engine.pragma("application_id", mark)
     indexes = catalog.attached(past.name, "index")
     index_names = {one.name for one in indexes}

@@ -15,7 +15,7 @@ from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, Part
 from quorate.sql.typed.schema.texts import INTERNAL, note_after
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import GUARD_PREFIX, SchemaEntry, Tokens, folded
+from quorate.sqlcore import SchemaEntry, Tokens, folded, formats
 
 FUNCTION_PREFIX: Final = f"{INTERNAL}function_"
 ROW_EVENTS: Final = ("insert", "update", "delete")
@@ -72,14 +72,14 @@ class TriggerDefinition(Part, frozen=True):
 
     def guard(self, event: str) -> str:
         """Return the name of one of its guards."""
-        return f"{GUARD_PREFIX}{self.key}_{event}"
+        return f"{formats.GUARD_PREFIX}{self.key}_{event}"
 
 
 @lru_cache(4096)
 def _definition_in(entry: SchemaEntry) -> FunctionDefinition | TriggerDefinition | None:
     if entry.kind == "view" and entry.name.startswith(FUNCTION_PREFIX):
         return note_after(Tokens(entry.sql), 2, FunctionDefinition)
-    if entry.kind == "trigger" and entry.name.startswith(GUARD_PREFIX):
+    if entry.kind == "trigger" and entry.name.startswith(formats.GUARD_PREFIX):
         trigger = note_after(Tokens(entry.sql), 2, TriggerDefinition)
         return trigger and replace(trigger, table=entry.table)
     return None
@@ -103,7 +103,7 @@ class StoredRoutines:
         self.reaches: WeakKeyDictionary[object, Any] = WeakKeyDictionary()
         self.types: dict[str, TypedColumn] = {}
         for entry in entries:
-            found = _definition_in(entry) if entry.name.startswith((FUNCTION_PREFIX, GUARD_PREFIX)) else None
+            found = _definition_in(entry) if entry.name.startswith((FUNCTION_PREFIX, formats.GUARD_PREFIX)) else None
             if isinstance(found, FunctionDefinition):
                 self.functions[folded(found.name)] = found
             elif found is not None:

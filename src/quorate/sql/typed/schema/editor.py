@@ -22,12 +22,10 @@ from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sqlcore import (
     DEFERS,
-    EXTENDED_MARK,
-    MARKED_FORMATS,
-    TYPED_MARK,
     SchemaEntry,
     Tokens,
     folded,
+    formats,
     messages,
     quoted,
 )
@@ -177,21 +175,21 @@ class Editor:
         """Whether the database has at least format 2. An empty one gets it now."""
         [(mark,)] = self.query("PRAGMA main.application_id")
         if not mark and all(one.table.startswith(("sqlite_", "quorate_sequence")) for one in self.catalog.entries):
-            self.run(f"PRAGMA main.application_id = {TYPED_MARK}")
+            self.run(f"PRAGMA main.application_id = {formats.TYPED_MARK}")
             return True
-        return mark in MARKED_FORMATS
+        return mark in formats.MARKED_FORMATS
 
     def require_format_3(self, what: str) -> None:
         """Raise the format in this transaction, for something that earlier clients would skip or misread."""
         self.lock()
         if not self.has_library:
             raise _needs_upgrade(what)
-        if self.query("PRAGMA main.application_id") == [(EXTENDED_MARK,)]:
+        if self.query("PRAGMA main.application_id") == [(formats.EXTENDED_MARK,)]:
             return
         # Earlier nodes cannot read it either, so none of them may remain or return.
         if self.guarded(self._cluster_format) < 5:
             raise sql_error("55000", needs_format(what, 5).text)
-        self.run(f"PRAGMA main.application_id = {EXTENDED_MARK}")
+        self.run(f"PRAGMA main.application_id = {formats.EXTENDED_MARK}")
 
     def _cluster_format(self) -> int:
         session = self.tx.space.session

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, SqlType
+from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, SqlType
 
 DECLARED_C: Final = "Posix"
 """What a column with COLLATE "C" stores: a spelling of its synonym, which every release accepts.
@@ -17,6 +17,11 @@ DECLARED_C: Final = "Posix"
 "C" itself is what the option `collation=C` stores, and what earlier releases stored for that option and for
 the clause alike. Those columns know the case of all letters, as with "C.utf8", and their programs rely on it.
 """
+EXTENSIONS: Final = (
+    *("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp"),
+    *EXTENSION_TYPES,
+)
+"""What exists of these is always there, but a column needs the extension of its type."""
 
 
 def listed(names: Iterable[str]) -> str:

@@ -3,7 +3,6 @@
 import contextlib
 import sqlite3
 from collections.abc import Iterator
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,20 +11,14 @@ from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.conversions import change_type, convert
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition
+from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, noted, type_places, with_note, with_words_replaced
 from quorate.sql.typed.schema.views import drop_views, recompile, refuse_dependent, users_of
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, quoted
-from quorate.sqlvalues import EXTENSION_TYPES, flattened, needs_postgresql, read_literal, sql_error
-
-EXTENSIONS: Final = (
-    *("bloom", "btree_gin", "btree_gist", "pg_trgm", "pgcrypto", "plpgsql", "unaccent", "uuid-ossp"),
-    *EXTENSION_TYPES,
-)
-"""What exists of these is always there, but a column needs the extension of its type."""
+from quorate.sqlvalues import flattened, needs_postgresql, read_literal, sql_error
 
 
 def _view(kind: str, name: str) -> str:

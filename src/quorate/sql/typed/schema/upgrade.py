@@ -19,7 +19,7 @@ from quorate.sql.typed.schema.old_forms import JSONB_FORM
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
 from quorate.sql.typed.schema.upgrade_checks import check_conversion
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore import MARKED_FORMATS, TYPED_MARK, Schema, folded, messages, quoted, without_literals
+from quorate.sqlcore import Schema, folded, formats, messages, quoted, without_literals
 from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 _NOW: Final = re.compile(
@@ -67,12 +67,12 @@ def untyped_columns(catalog: Catalog) -> list[str]:
 def run_upgrade(editor: Editor) -> None:
     """Run the statement of `upgrade`."""
     editor.lock(keys=[messages.DATABASE])
-    if (mark := editor.query("PRAGMA main.application_id")[0][0]) not in (0, *MARKED_FORMATS):
+    if (mark := editor.query("PRAGMA main.application_id")[0][0]) not in (0, *formats.MARKED_FORMATS):
         raise sql_error(
             "55000", f"SQL format 2 needs the application_id, which is {mark}; set it to 0 if nothing reads it"
         )
     if not mark:
-        editor.run(f"PRAGMA main.application_id = {TYPED_MARK}")
+        editor.run(f"PRAGMA main.application_id = {formats.TYPED_MARK}")
     schema = Schema(editor.engine)
     for name in editor.catalog.names():
         if schema.stored_table(name) and not schema.owner_of(name):

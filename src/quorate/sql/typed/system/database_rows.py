@@ -11,7 +11,7 @@ from quorate.kernel import SECOND
 from quorate.kernel.errors import Denied, Refused
 from quorate.sql.databases.store import list_names
 from quorate.sql.typed.known_settings import KNOWN_SETTINGS, amount_of
-from quorate.sql.typed.schema.named import EXTENSIONS
+from quorate.sql.typed.schema.model import EXTENSIONS
 from quorate.sql.typed.system.objects import COLLATIONS, DEFAULT_COLLATION, NAMESPACES, OWNER_OID, PUBLIC, Row
 from quorate.sql.typed.system.relation_rows import comment_row, storage_of
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows
