@@ -24,6 +24,7 @@ SELECT skeys(tags) FROM item WHERE id = 2
 SELECT * FROM svals('a=>1, b=>NULL')
 UPDATE item SET tags['n'] = 'x' WHERE id IN (1, 4) RETURNING tags
 SELECT hstore(item) FROM item ORDER BY id
+SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute WHERE attrelid = 'item'::regclass AND attnum > 0 ORDER BY attnum
 !DROP EXTENSION hstore
 DROP INDEX item_a, item_tags_idx
 ALTER TABLE item ALTER tags DROP DEFAULT, DROP CONSTRAINT item_tags_check

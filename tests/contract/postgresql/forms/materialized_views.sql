@@ -52,6 +52,10 @@ SELECT * FROM whole WHERE tags @> '{2}' ORDER BY s, id
 SELECT place, max FROM totals, top ORDER BY 1
 REFRESH MATERIALIZED VIEW top WITH NO DATA
 !SELECT * FROM top
+SELECT matviewname, ispopulated, hasindexes FROM pg_matviews ORDER BY 1
+SELECT relname, relkind, obj_description(oid) FROM pg_class WHERE relnamespace = 'public'::regnamespace ORDER BY 1
+SELECT table_name FROM information_schema.tables WHERE table_schema = 'public' ORDER BY 1
+DO $$ BEGIN LOCK sales; REFRESH MATERIALIZED VIEW totals; END $$
 DROP TYPE size CASCADE
 !SELECT * FROM whole
 DROP TABLE sales CASCADE

@@ -31,3 +31,4 @@ SELECT * FROM parts
 SET TIME ZONE 'Asia/Kolkata'
 SELECT to_json(i), i::text FROM item i WHERE id = 1
 RESET TIME ZONE
+SELECT json_agg(q) FROM (SELECT price * 3 AS a, sum(price) AS b, min(made)::date FROM item GROUP BY price ORDER BY 1) q
