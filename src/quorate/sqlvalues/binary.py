@@ -132,6 +132,7 @@ def _parse_uuid(text: str) -> str:
     return digits.replace("-", "").lower()
 
 
+declare("position(bytea, bytea) -> int4", "instr({all})")
 declare("uuid_send(uuid) -> bytea", "unhex({0})")
 for _name in ("text", "bytea"):
     declare(f"md5({_name}) -> text", "pg_encode(pg_digest({0}, 'md5'), 'hex')")
