@@ -84,6 +84,7 @@ def test_check_lists_what_is_not_supported(project):
         "py:17.*vendor",
         "0001.*stored",
         "0001.*postgis",
+        "I001.*older ENGINE",
     ]
     assert len(found) == len(expected), found
     assert all(map(re.search, expected, found)), found

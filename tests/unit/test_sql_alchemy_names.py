@@ -89,12 +89,11 @@ def test_the_cast_of_a_parameter_does_not_prevent_a_search(engine, column):
         assert "SEARCH" in connection.exec_driver_sql(f"EXPLAIN {query}", {"value": "20240101"}).scalar()
 
 
-def test_hstore_is_a_dict_before_and_after_the_engine_knows_the_extension(db, engine):
+def test_hstore_is_a_dict(engine):
     with engine.begin() as connection:
         connection.exec_driver_sql("CREATE EXTENSION hstore")
-    for one in (engine, sa.create_engine(f"{URL}/app", connect_args={"source": db}, poolclass=sa.NullPool)):
-        with one.connect() as connection:
-            assert connection.scalar(sa.select(sa.cast({"a": None, "b": "é"}, HSTORE))) == {"a": None, "b": "é"}
+        assert connection.scalar(sa.select(sa.cast({"a": None, "b": "é"}, HSTORE))) == {"a": None, "b": "é"}
+        assert connection.scalar(sa.text("SELECT hstore('a', 'b')")) == {"a": "b"}
 
 
 def test_tickets_do_not_take_it_for_a_server(db, engine, monkeypatch):

@@ -143,6 +143,8 @@ def transactions(conn):
         yield attempt(conn.commit), attempt(setattr, conn, "autocommit", 1), attempt(conn.execute, "SELECT id FROM t")
         with conn.transaction():
             raise psycopg.Rollback(outer)
+    yield attempt(conn.cursor().executemany, "INSERT INTO t (id) VALUES (%s)", [[8], [9, 9]])
+    yield attempt(conn.execute, "SELECT max(id) FROM t"), conn.rollback()
     conn.read_only = True
     conn.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
     yield attempt(conn.execute, "SHOW transaction_isolation"), attempt(conn.execute, "DELETE FROM t"), conn.rollback()

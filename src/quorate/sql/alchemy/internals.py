@@ -39,15 +39,6 @@ class DialectHooks(PGDialect):
         """Do nothing: strings always follow the standard."""
 
 
-class PsycopgHooks:
-    """Calls `type_of_extension`, because psycopg looks types up only on its own connections."""
-
-    type_of_extension: Callable[..., Any]
-
-    def _type_info_fetch(self, connection: Any, name: str) -> Any:
-        return self.type_of_extension(connection, name)
-
-
 class CompilerHooks(PGCompiler):
     """Also takes the `insert` of the dialect for SQLite."""
 

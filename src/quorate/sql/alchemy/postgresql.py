@@ -4,11 +4,11 @@ from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import URL, AsyncAdaptedQueuePool, Pool, exc
+from sqlalchemy.dialects.postgresql import HSTORE
 from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg
 from sqlalchemy.util import await_only
 
 from quorate.kernel.errors import UsageError
-from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.awaited import AwaitedConnection
 from quorate.sql.alchemy.compilers import NUMBER_TYPES
 from quorate.sql.alchemy.typed import TypedDialect
@@ -18,11 +18,16 @@ from quorate.sql.typed.type_oids import PG_TYPES
 
 require_psycopg("postgresql+quorate://", ImportError)
 
-from psycopg.types import TypeInfo  # noqa: E402
+from psycopg.types.hstore import HstoreLoader  # noqa: E402
 
 from quorate.sql.pgapi import asynchronous, connection  # noqa: E402
 
-internals.require_overridden(internals.PsycopgHooks, PGDialect_psycopg)
+
+class _Hstore(HSTORE):
+    def result_processor(self, dialect: Any, coltype: Any) -> Any:
+        """Parse a text. The connection has already made a dict of an hstore."""
+        parse = super().result_processor(dialect, coltype)
+        return lambda value: parse(value) if isinstance(value, str) else value
 
 
 def _arguments(options: dict[str, Any]) -> tuple[Any, ...]:
@@ -41,11 +46,15 @@ def _arguments(options: dict[str, Any]) -> tuple[Any, ...]:
         raise exc.ArgumentError(str(cause)) from None
 
 
-class PostgresqlDialect(TypedDialect, internals.PsycopgHooks, PGDialect_psycopg):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
+class PostgresqlDialect(TypedDialect, PGDialect_psycopg):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
     """See the module."""
 
     supports_statement_cache = True
-    colspecs = {**PGDialect_psycopg.colspecs, **NUMBER_TYPES}  # noqa: RUF012
+    colspecs = {**PGDialect_psycopg.colspecs, **NUMBER_TYPES, HSTORE: _Hstore}  # noqa: RUF012
+
+    def __init__(self, **options: Any) -> None:
+        # It would look for hstore on its first connection. That request would make the first simulated run differ.
+        super().__init__(**options | {"use_native_hstore": False})
 
     @classmethod
     def get_async_dialect_cls(cls, url: URL) -> Any:
@@ -55,6 +64,7 @@ class PostgresqlDialect(TypedDialect, internals.PsycopgHooks, PGDialect_psycopg)
     def create_connect_args(self, url: URL) -> Any:
         """Return the arguments of `connect`, which are those of psycopg."""
         _, options = super().create_connect_args(self._without_level(url))  # type: ignore[no-untyped-call]
+        options["context"].register_loader(PG_TYPES["hstore"].oid, HstoreLoader)
         return [], options
 
     def connect(self, *_: Any, autocommit: bool = False, **options: Any) -> Any:
@@ -73,12 +83,6 @@ class PostgresqlDialect(TypedDialect, internals.PsycopgHooks, PGDialect_psycopg)
 
     def _set_autocommit(self, dbapi_connection: Any, *, is_on: bool) -> None:
         dbapi_connection.autocommit = is_on
-
-    def type_of_extension(self, connection: Any, name: str) -> TypeInfo | None:
-        """Return the type of an extension with the same name, if that is installed."""
-        if name not in self._call(connection.connection, lambda database: database._catalog().extensions()):
-            return None
-        return TypeInfo(name, PG_TYPES[name].oid, PG_TYPES[name].array_oid)
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         """Run a statement."""

@@ -70,11 +70,25 @@ class PgCursor:
                 self._show([result for params in params_seq for result in self._results_of(text, params)])
                 return
             if bound_text := self._bound_text(template):
-                items = (self._filled(template, params)[1] for params in params_seq)
-                count = self._inner.executemany(bound_text, items).rowcount
+                count = self._run_items(bound_text, (self._filled(template, params)[1] for params in params_seq))
             else:
                 count = sum(max(self._results_of(text, params)[0].count, 0) for params in params_seq)
             self._show([PgResult(bound_text or text, (), iter(()), count)])
+
+    def _run_items(self, text: str, items: Iterator[Any]) -> int:
+        """As with psycopg, an item that is refused ends the run, and the transaction keeps the earlier ones."""
+        failures = []
+
+        def accepted() -> Iterator[Any]:
+            try:
+                yield from items
+            except Exception as error:  # noqa: BLE001  (it is raised below)
+                failures.append(error)
+
+        count: int = self._inner.executemany(text, accepted()).rowcount
+        if failures:
+            raise failures.pop()
+        return count
 
     def stream(self, query: Any, params: Any = None, **_transport: object) -> Iterator[Any]:
         """Yield the rows of a query as they are read."""

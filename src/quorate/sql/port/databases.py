@@ -15,8 +15,8 @@ from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import formats
 from quorate.sqlvalues import sql_error
 
-_ALWAYS_THERE: Final = ("postgres",)
-"""Tools connect to it in order to create another one."""
+_ALWAYS_THERE: Final = ("postgres", "template1")
+"""Tools connect to them in order to create another one."""
 _LEAVING_S: Final = 5
 _ENGLISH: Final = ("en_us.utf8", "en_us", "enus")
 # The values that describe every database, in lower case and without hyphens.
@@ -78,6 +78,8 @@ def open_session(login: SessionLogin) -> Database:
         functions.backend_pid = login.backend_pid
         for name, value in login.settings.items():
             functions.settings.start_with(name, value)
+        if login.database == "template1":  # new databases do not copy it, so it must stay empty
+            connection.engine.pragma("query_only", 1)
         undo.pop_all()
     return connection
 
