@@ -330,6 +330,7 @@ def writers(
     seconds: Annotated[float, typer.Option(min=0.01)] = 2.0,
     exclusive: Annotated[bool, typer.Option(help="Open without isolation=, and use BEGIN IMMEDIATE.")] = False,
     django: Annotated[bool, typer.Option(help="Run accounts through the ORM, with decimals and search.")] = False,
+    cache: Annotated[int | None, typer.Option(min=1, help="Use typed tables, and an identity with this CACHE.")] = None,
 ) -> None:
     """Benchmark processes that write one SQL database, compared with PostgreSQL."""
     from benchmarks.writers import WORKLOADS, Case, compare_writers
@@ -342,9 +343,15 @@ def writers(
         parsed.append(Case(match[1], int(match[2]), int(match[3] or 0)))
     if django and (exclusive or (cases and any(one.workload != "accounts" for one in parsed))):
         raise typer.BadParameter("--django has only the workload accounts, without --exclusive")
+    if cache and (django or exclusive):
+        raise typer.BadParameter("--cache cannot be combined with --django or --exclusive")
     parsed = [one for one in parsed if not django or one.workload == "accounts"]
     sizes = {"node_count": nodes, "row_count": rows, "round_count": rounds}
-    run(compare_writers(parsed, typer.echo, is_exclusive=exclusive, is_django=django, span_s=seconds, **sizes))
+    run(
+        compare_writers(
+            parsed, typer.echo, is_exclusive=exclusive, is_django=django, cache_count=cache, span_s=seconds, **sizes
+        )
+    )
 
 
 @app.command()

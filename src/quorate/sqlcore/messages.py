@@ -190,6 +190,9 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     replies: list[Any] | None = None
     # Whether it has done what `LockRequest.pack` asks. An earlier or a crowded coordinator grants ordinary locks.
     is_packed: bool = False
+    # While it stays the same, no id is granted twice, and only row logs have changed the database. It changes with the
+    # coordinator, a definition, a restore, and any commit under the turn. An earlier coordinator leaves it empty.
+    era: str = ""
 
     @property
     def id_keys(self) -> Keys:

@@ -16,6 +16,7 @@ from quorate.sqlcore.tokens import quoted
 
 Values: TypeAlias = tuple[Any, ...]
 _STATEMENT_COUNT_MAX: Final = 256
+_LAST_IDS: Final = "sqlite_sequence"
 _CHECKED_COUNT_MAX: Final = 50_000
 
 
@@ -58,6 +59,9 @@ def replay(engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange]
     """Make the changes. Raise RowDiffersError, or an error of SQLite."""
     cursor = engine.cursor()
     for change in changes:
+        if change.table == _LAST_IDS and change.new is not None:
+            _raise_last_id(cursor, change.new)
+            continue
         table, old, new = schema.table(engine, change.table), change.old, change.new
         identity = () if old is None else identity_of(table, change.old_rowid, old)
         if old is not None and read_row(cursor, table, identity) != old:
@@ -78,6 +82,13 @@ def replay(engine: apsw.Connection, schema: Schema, changes: Iterable[RowChange]
             values.append(change.new_rowid)
         if places:
             cursor.execute(_statement(table, "insert" if old is None else "update", *places), (*values, *identity))
+
+
+def _raise_last_id(cursor: apsw.Cursor, row: Values) -> None:
+    """Replay `nextval` of a table's ids. Inserts change the same row without a lock, so its old value is ignored."""
+    update = f"UPDATE main.{_LAST_IDS} SET seq = max(CAST(seq AS INT), ?2) WHERE name = ?1 RETURNING 1"
+    if not cursor.execute(update, row).fetchall():
+        cursor.execute(f"INSERT INTO main.{_LAST_IDS} VALUES (?, ?)", row)
 
 
 def _statement(table: TableFacts, verb: str, *places: int) -> str:

@@ -52,6 +52,7 @@ class Coordinator:
         self._heads = Heads(site)
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
         self._has_failed_branch = False
+        self._name = f"{site.env.node}.{site.clock.now():x}"
         self._idle_count = 0
 
     def handle(
@@ -311,6 +312,7 @@ class Coordinator:
         if answer.changed != {} or announced is not None:
             answer.head, answer.pages = self._heads.stored, self._heads.latest_pages(request.snapshot)
         answer.has_waited = one.has_waited
+        answer.era = f"{self._name}.{recent.restart_count}"
         if busy:
             answer.busy, answer.holder = busy, self.waits.holder(one, (key := next(iter(busy)), request.keys[key]))
         elif announced is not None:

@@ -29,6 +29,8 @@ class RecentCommits:
         self.next_ids: dict[str, int] = {}
         # The sequence of the last head that was not announced, except for the first one that was seen.
         self.foreign_sequence = 0
+        # How often the history has begun again.
+        self.restart_count = 0
         self._young, self._old = _Half(), _Half()
         self._announced: tuple[bytes, list[messages.Written]] = (b"", [])
 
@@ -43,6 +45,7 @@ class RecentCommits:
         tag, transactions = self._announced
         if head.tag != tag or head.sequence != self.head.sequence + 1:
             self.foreign_sequence = head.sequence if self._young.versions else 0
+            self.restart_count += 1
             if head.tag + messages.UNLISTED == tag and messages.DATABASE not in transactions[0].keys:
                 for table in transactions[0].keys:
                     self.next_ids.pop(table, None)

@@ -136,6 +136,8 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
         return tx.branch.finish(messages.LockRequest(keys={messages.COMMIT: messages.WRITE}, written=written), tag)
     if not tx.has_turn:
         marks.hit("sql: a client made the pages for its rows")
+        if space.temporary.has_changes:  # SQLite will commit them before the cluster has decided
+            space.reset()
         rows = tx.space.log.encoded(BRANCH_ROW_COUNT, _STORED_LOG_BYTES_MAX)
         if rows is None and (merged := _maybe_build_as_branch(tx)) is not None:
             return merged

@@ -26,8 +26,9 @@ from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
 from quorate.sql.concurrent.runs import UnloggableError
+from quorate.sql.concurrent.temporary_tables import are_independent
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
-from quorate.sql.concurrent.unlogged import write_checked, write_each_checked
+from quorate.sql.concurrent.unlogged import maybe_prepare_temporary, write_checked, write_each_checked
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.databases.errors import aborted, ended, to_sqlite
@@ -230,7 +231,7 @@ class Driver:
             error._transaction = tx.holder.id
         if tx is None or tx.failure is not None or tx.refusal:
             return error
-        if tx.writes_pages and not space.engine.in_transaction:
+        if (tx.writes_pages and not space.engine.in_transaction) or space.temporary.are_lost:
             if isinstance(error, apsw.ConstraintError) and not self._is_joined:  # OR ROLLBACK
                 self._end()
             else:
@@ -242,7 +243,10 @@ class Driver:
 
     def _dispatch(self, connection: Driven, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
         tx, space = self.tx, self.space
-        is_plain = space.engine.authorizer is None and not connection._has_local_tables()
+        is_plain = space.engine.authorizer is None
+        space.temporary.exist = is_plain and connection._has_local_tables()
+        if space.temporary.exist:
+            is_plain = len(space.engine.db_names()) <= 2 and are_independent(space.schema_of("temp"))
         if kind is StatementKind.QUERY:
             return self._query(
                 statement, items[0], knows_tables=is_plain and not statement.pragma and statement.verb != "explain"
@@ -318,11 +322,13 @@ class Driver:
             self._show_for_query(tx, text if knows_tables else "", parameters)
             if tx.level != READ_COMMITTED and statement.reads_content:
                 space.check_schema()
-                tables = (
-                    space.planner.tables_of(space.engine, text, parameters) if knows_tables else (messages.DATABASE,)
-                )
                 seen = self.calls.add_query(text, parameters)
-                tx.note_result(tables, None if seen is None else partial(seen.is_repeated_by, space.engine), seen)
+                repeat = None if seen is None else partial(seen.is_repeated_by, space.engine)
+                if knows_tables:
+                    plan = space.plans.reads_of(space.engine, text, parameters)
+                    tx.note_result(plan.tables, None if plan.reads_temporary else repeat, seen)
+                else:
+                    tx.note_result((messages.DATABASE,), repeat, seen)
         if statement.reads_content:
             space.check_schema()
         if statement.pragma == "page_size":
@@ -355,7 +361,7 @@ class Driver:
             return
         space.move(space.head)
         try:
-            tables = space.planner.tables_of(space.engine, text, parameters)
+            tables = space.plans.reads_of(space.engine, text, parameters).tables
         except apsw.SQLError:  # it may be meant for a later schema
             tables = (messages.DATABASE,)
         answer = tx.locks.ask(messages.LockRequest(snapshot=space.head.tag, tables=tables))
@@ -370,7 +376,8 @@ class Driver:
         try:
             outcome = self._write(statement, kind, items, is_plain=True)
         except apsw.ConstraintError:
-            if tx.writes_pages and self.space.engine.in_transaction:  # OR FAIL keeps the earlier rows
+            # OR FAIL keeps the earlier rows.
+            if (tx.writes_pages or self.space.temporary.has_changes) and self.space.engine.in_transaction:
                 self._commit(tx)
             raise
         else:
@@ -383,7 +390,8 @@ class Driver:
         """Run a statement with the narrowest locks that it can have: rows, tables, or the database."""
         tx, text = self.tx, statement.text
         is_narrow = is_plain and kind is not StatementKind.OTHER
-        if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not tx.writes_pages:
+        is_temporary = tx is not None and is_plain and maybe_prepare_temporary(tx, statement, items[0])
+        if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not (tx.writes_pages or is_temporary):
             if statement.has_effects:
                 # A first run on an older version would have its effects for rows that no longer match.
                 self.space.finish_queries()
@@ -401,7 +409,10 @@ class Driver:
         self._is_undoable = False
         is_locking = kind is not StatementKind.SCHEMA and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text))
         text = without_clauses(text) if is_locking else text
-        if not (tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))):
+        is_ready = is_temporary or (
+            tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))
+        )
+        if not is_ready:
             self.expect_pages(is_write=True)
         self.space.check_schema()
         if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
@@ -530,6 +541,7 @@ class Driver:
         self.before_commit()
         try:
             commits.commit(tx)
+            self.space.temporary.is_committed = True
             self.settings.update((name, value) for name, value, is_local in tx.settings if not is_local)
         except QuorateError as cause:
             error = to_sqlite(cause, is_commit=True)

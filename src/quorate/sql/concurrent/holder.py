@@ -52,6 +52,8 @@ class LockHolder(Attendee):
         self.has_guards = False
         # How often it had to take its locks again.
         self.loss_count = 0
+        # That of the latest answer.
+        self.era = ""
         # The body of a QUORATE.EXEC that goes with its rows.
         self.attached = b""
         self._session, self._clock, self._fork_count = session, clock, fork_count()
@@ -85,6 +87,7 @@ class LockHolder(Attendee):
                 raise TimedOut("the cluster did not report the outcome in time") from cause
             raise
         self._is_in_doubt, self.held_at = False, answer.sequence or self.held_at
+        self.era = answer.era
         if answer.is_packed:
             marks.hit("sql: locks were packed")
             self._note({key: mode for key, mode in request.keys.items() if "\0" not in key})

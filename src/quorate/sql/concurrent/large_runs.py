@@ -66,7 +66,7 @@ class LargeRunLocks:
                 answer = locks.ask_packed(request)
                 self._note(answer)
                 if answer.ids:
-                    is_right &= supply.grant(answer.ids[table.name])
+                    is_right &= supply.grant(answer.ids[table.name], answer.era)
                     space.planner.likely_ids[table.name] = supply.granted[-1] + 1
                 else:  # the coordinator does not know which ids were used since that version
                     known = self._tx.head_in(answer)

@@ -114,11 +114,15 @@ def _as_id(value: Any) -> int | None:
 class IdSupply:
     """The ids for one table in all runs of one statement."""
 
-    __slots__ = ("given", "granted", "guessed", "is_locked", "lowest", "next_guess", "taken_count")
+    __slots__ = ("era", "given", "granted", "guessed", "is_cached", "is_locked", "lowest", "next_guess", "taken_count")
 
     def __init__(self) -> None:
         self.granted = array("q")
+        # Whether the transaction has the locks of all of them, and whether some come from `CachedIds`.
         self.is_locked = True
+        self.is_cached = False
+        # That of the first one.
+        self.era = ""
         # Those that the latest run has made up, because it needed more. They stay if the coordinator grants the same.
         self.guessed = array("q")
         # Those that the statement itself has given so far in the latest run.
@@ -130,12 +134,20 @@ class IdSupply:
         self.guessed, self.given, self.taken_count, self.lowest = array("q"), set(), 0, lowest
         self.next_guess = max(lowest, likely, self.granted[-1] + 1 if self.granted else 0)
 
-    def grant(self, ids: list[int]) -> bool:
-        """Replace the first guesses with ids of the coordinator. Return whether they are the same."""
-        is_right = ids == self.guessed[: len(ids)].tolist()
+    def grant(self, ids: list[int], era: str) -> bool:
+        """Replace the first guesses with ids of the coordinator, which may be more. Return whether they are equal."""
+        guesses = self.guessed[: len(ids)].tolist()
+        if not self.granted:
+            self.era = era
         self.granted.extend(ids)
+        self.taken_count += len(guesses)
         del self.guessed[: len(ids)]
-        return is_right
+        return guesses == ids[: len(guesses)]
+
+    def drop(self) -> None:
+        """Give up the granted ids."""
+        self.granted = array("q")
+        self.is_cached = False
 
     def has_lock_of(self, number: int) -> bool:
         """Return whether an id is locked already. It may miss one that came from another coordinator."""

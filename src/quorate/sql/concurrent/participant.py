@@ -146,6 +146,7 @@ class RowParticipant:
     def _release(self, *, is_applied: bool) -> None:
         session, version, self._version = self._driver.space.session, self._version, None
         self._part = self._make = None
+        self._driver.space.temporary.is_committed = is_applied
         head = version.head if version is not None and is_applied else None
         if version is not None and (ticket := session.ticket) is not None:
             session.ticket = None

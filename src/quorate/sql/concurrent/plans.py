@@ -1,6 +1,7 @@
 """What the driver has to know about a statement before it runs. It depends only on the text and the schema."""
 
 import contextlib
+import copy
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -9,6 +10,7 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.sql.concurrent.cached_ids import cache_count_of
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
 from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert, triggers_choose_ids
 from quorate.sql.concurrent.row_keys import RowKeys
@@ -17,6 +19,9 @@ from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
 
 WRITE_VERBS: Final = ("insert", "replace", "update", "delete")
 VERBS: Final = (*WRITE_VERBS, "select", "values")
+# The numbers that SQLite gives to its databases.
+MAIN: Final = 0
+TEMPORARY: Final = 1
 # The second operand of an instruction that ends a statement as OR FAIL does.
 _FAIL: Final = 3
 _KEPT_LENGTH_MAX: Final = 2 << 20
@@ -41,6 +46,7 @@ class Plan:
     has_triggers: bool = False
     has_virtual_tables: bool = False
     may_fail_halfway: bool = False
+    reads_temporary: bool = False
     # Whether its outcome depends only on the keys that it locks: always, or if it finds its one row.
     is_blind: bool = False
     is_by_key: bool = False
@@ -50,8 +56,9 @@ class Plan:
     may_skip: bool = False
     # The same statement, changed to remove the rows that are in its way.
     displacing_text: str = ""
-    # See `new_ids.py`: the table for the function, and those whose rows get their ids afterwards.
+    # See `new_ids.py`: the table for the function with its CACHE, and those whose rows get their ids afterwards.
     inserted: TableFacts | None = None
+    cache_count: int = 1
     renumbered: list[TableFacts] = field(default_factory=list)
     # See `LockingRewrite`.
     targets: list[Target] = field(default_factory=list)
@@ -65,7 +72,7 @@ class Plan:
         return all(target.row_mode for target in self.targets)
 
 
-def _program(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[Any]:
+def instructions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[Any]:
     """Yield the instructions of a statement and its triggers, except for blobs, which come as invalid text."""
     rows = engine.execute(text, parameters, can_cache=False, explain=1)
     while True:
@@ -91,12 +98,16 @@ class Planner:
         self._known: dict[tuple[str, bool | None], Plan] = {}
         self._known_length = 0
 
-    def tables_of(self, engine: apsw.Connection, query: str, parameters: Any) -> tuple[str, ...]:
-        """Return the tables that a query may read."""
-        plan = self._known.get((query, None)) or self._keep(
-            (query, None), self._explained(engine, query, parameters)[0]
-        )
-        return plan.tables
+    def without_plans(self) -> "Planner":
+        """Return one for a connection with temporary tables, on which a text may mean something else."""
+        own = copy.copy(self)
+        own._known = {}
+        own._known_length = 0
+        return own
+
+    def reads_of(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:
+        """Return a plan that only tells what a statement may read."""
+        return self._known.get((text, None)) or self._keep((text, None), self._explained(engine, text, parameters)[0])
 
     def plan(self, engine: apsw.Connection, text: str, parameters: Any, *, has_foreign_keys: bool) -> Plan:
         """Return the plan of a statement. Raise the errors of its compilation."""
@@ -113,18 +124,25 @@ class Planner:
     def _explained(self, engine: apsw.Connection, text: str, parameters: Any) -> tuple[Plan, list[TableFacts]]:
         """Return what the program of a statement shows, and the tables that it may write."""
         plan, names, written = Plan(text, ()), dict[str, None](), dict[TableFacts, None]()
-        for _, code, first, root, _, operand, *_ in _program(engine, text, parameters):
-            if code in ("OpenRead", "OpenWrite", "ReopenIdx") and (name := self._by_root.get(root)):
+        for _, code, first, root, database, operand, *_ in instructions(engine, text, parameters):
+            if (
+                code in ("OpenRead", "OpenWrite", "ReopenIdx")
+                and database == MAIN
+                and (name := self._by_root.get(root))
+            ):
                 table = self.schema.table(engine, name)
                 if name != "sqlite_sequence" or name in folded(text):
                     names[messages.DATABASE if name == "sqlite_sequence" else table.owner or name] = None
                     written |= {table: None} if code == "OpenWrite" else {}
+            elif code == "Transaction" and first == TEMPORARY:
+                plan.reads_temporary = True
+                plan.is_loggable &= not root  # the second operand says whether it writes
             elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
                 plan.may_fail_halfway = True
             elif code in ("VOpen", "VUpdate") and not self._reads_no_table(engine, operand):
                 names[messages.DATABASE], plan.has_virtual_tables = None, True
         plan.tables = tuple(names)
-        plan.is_loggable = all(table.is_loggable for table in written)
+        plan.is_loggable &= all(table.is_loggable for table in written)
         plan.has_triggers = any(table.has_triggers for table in written)
         return plan, list(written)
 
@@ -133,7 +151,7 @@ class Planner:
         for name, argument in (("json_each", "[]"), ("pg_catalog", "pg_class")):
             if name not in self.schema.entries:
                 with suppress(apsw.SQLError):  # only an engine with the library has the catalog
-                    if address in [row[5] for row in _program(engine, f"SELECT 1 FROM {name}('{argument}')", ())]:
+                    if address in [row[5] for row in instructions(engine, f"SELECT 1 FROM {name}('{argument}')", ())]:
                         return True
         return False
 
@@ -191,6 +209,7 @@ class Planner:
         if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
             rewrite_insert(tokens, table, place)
             plan.inserted = table
+            plan.cache_count = cache_count_of(self.schema.entries[folded(name)].sql)
         head = f"{tokens.text(0, verb)} {'UPDATE' if tokens[verb] == 'update' else 'INSERT'} OR REPLACE "
         plan.displacing_text = head + tokens.text(verb + 1 + 2 * has_option, end)
         # Of the rest only the parameters stay, because their number must not change.

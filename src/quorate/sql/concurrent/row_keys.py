@@ -12,9 +12,11 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
+from quorate.sql.concurrent.overlap_keys import Overlap, read_overlap
 from quorate.sqlcore import (
     TERMS_PREFIX,
     ColumnFacts,
+    Exclusion,
     ForeignKey,
     RowChange,
     Schema,
@@ -43,6 +45,8 @@ class UniqueIndex(NamedTuple):
     collations: list[str]
     # For one with expressions or a condition: computes the entry from these columns.
     query: str
+    # Its operands follow the entry in the result of the query.
+    overlap: Overlap | None = None
 
 
 class RowKeys:
@@ -61,7 +65,7 @@ class RowKeys:
                 for _, name, is_unique, origin, is_partial in reversed(pragma_rows(engine, "index_list", table.name))
                 if is_unique and not (origin == "pk" and table.primary_key)
             ] + [
-                self._read_index(engine, table, one.name, one.words, is_partial=True)
+                self._read_index(engine, table, one.name, one, is_partial=True)
                 for one in table.exclusions
                 if folded(one.name) in self._schema.entries
             ]
@@ -80,7 +84,13 @@ class RowKeys:
         return new is not None and picked(columns, old) == picked(columns, new)
 
     def _read_index(
-        self, engine: apsw.Connection, table: TableFacts, name: str, watched: Iterable[str] = (), *, is_partial: bool
+        self,
+        engine: apsw.Connection,
+        table: TableFacts,
+        name: str,
+        exclusion: Exclusion | None = None,
+        *,
+        is_partial: bool,
     ) -> UniqueIndex:
         parts = [row for row in pragma_rows(engine, "index_xinfo", name) if row[5]]
         collations = [folded(row[4]) for row in parts]
@@ -88,15 +98,21 @@ class RowKeys:
             return UniqueIndex(name, [table.columns[row[1]] for row in parts], collations, "")
         tokens = Tokens(self._schema.entries[folded(name)].sql)
         opening = tokens.find(("(",))
-        named = {tokens.name(place) for place in range(opening, len(tokens))}.union(watched)
+        named = {tokens.name(place) for place in range(opening, len(tokens))}
+        overlap = None
+        if exclusion is not None:
+            named |= exclusion.words
+            overlap = read_overlap(exclusion, self._schema.entries[folded(name)].sql)
         columns = [column for column in table.columns if folded(column.name) in named] or table.columns[:1]
         values = [
             tokens.text(start, end - (tokens[end - 1] in ("asc", "desc"))) for start, end in tokens.items(opening)
         ]
+        if overlap is not None:
+            values += overlap.operands
         row = ", ".join(f"? COLLATE {quoted(column.collation)} AS {quoted(column.name)}" for column in columns)
         condition = tokens.text(tokens.closing[opening] + 1)
         query = f"SELECT {', '.join(values)} FROM (SELECT {row}) AS {quoted(table.name)} {condition}"
-        return UniqueIndex(name, columns, collations, query)
+        return UniqueIndex(name, columns, collations, query, overlap)
 
     def of_changes(
         self,
@@ -137,8 +153,8 @@ class RowKeys:
                 now[key_of_row(table, change.new_rowid, new)] = messages.WRITE
             for index in self.unique_indexes(engine, table):
                 if old is None or new is None or picked(index.columns, old) != picked(index.columns, new):
-                    for key in filter(None, (_unique_key(engine, table, index, row) for row in (old, new))):
-                        now[key] = messages.WRITE
+                    for row in filter(None, (old, new)):
+                        merge(now, _entry_keys(engine, table, index, row))
                     if old is not None:
                         now[table.name + messages.REMOVALS] = messages.SHARE
             for pair in added_references(table, change) if with_references and table.references else ():
@@ -169,16 +185,20 @@ def merge(keys: messages.Keys, more: messages.Keys) -> None:
             keys[key] = mode
 
 
-def _unique_key(engine: apsw.Connection, table: TableFacts, index: UniqueIndex, row: Values | None) -> str | None:
-    if row is None:
-        return None
+def _entry_keys(engine: apsw.Connection, table: TableFacts, index: UniqueIndex, row: Values) -> messages.Keys:
     entry = picked(index.columns, row)
     if index.query:
         try:
             entry = next(iter(engine.execute(index.query, entry).fetchall()), (None,))
         except apsw.SQLError:  # its condition names the rowid or the schema; one key then stands for all entries
             entry = ()
-    return None if None in entry else f"{table.name}\0{index.name}\0{_text(entry, index.collations)}"
+    width = len(index.collations)
+    if None in entry[:width]:
+        return {}
+    key = f"{table.name}\0{index.name}\0{_text(entry[:width], index.collations)}"
+    if index.overlap is not None and entry:
+        return index.overlap.keys(key, entry[width:])
+    return {key: messages.WRITE}
 
 
 def as_stored(column: ColumnFacts, value: Any) -> Any:

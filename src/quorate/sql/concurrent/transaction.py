@@ -18,6 +18,7 @@ from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import add_referenced
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.temporary_tables import BEGINNING
 from quorate.sql.concurrent.visits import Visit
 from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
 from quorate.sql.databases.errors import broken_foreign_key, not_serializable
@@ -268,6 +269,10 @@ class RowTransaction:
             locks.release(before_commit)
             space.finish_queries()
             head = self.head_in(answer)
+            if space.temporary.has_changes:  # SQLite will commit them before the cluster has decided
+                space.reset()
+            if space.temporary.exist:
+                space.temporary.keep_image(BEGINNING)
             is_reusable = len(space.log) >= messages.ROW_COUNT_MAX and not space.counts_violations
             # See `following.py` for lost locks. The savepoints of a branch that goes on must be on its origin.
             if is_reusable and is_for_commit and self.level == READ_COMMITTED and not locks.loss_count:
@@ -423,6 +428,7 @@ class RowTransaction:
         if self.space.engine.in_transaction:
             self.space.run(f"RELEASE q{number}")
         del self.savepoints[number:], self.space.savepoints[number:]
+        self.space.temporary.forget_from(number)
 
     def roll_back_to(self, number: int) -> None:
         """Take back everything after a savepoint, with its locks. The number -1 stands for the beginning."""
@@ -431,11 +437,11 @@ class RowTransaction:
         if number < 0:
             savepoint = Savepoint("")
             length = 0
-            space.reset()
         else:
             savepoint = self.savepoints[number]
             length = space.savepoints[number].length
-            space.roll_back_to(number, may_replay=not self.writes_pages)
+        has_image = space.temporary.has_image(number)
+        space.roll_back_to(number, may_replay=not self.writes_pages)
         space.definition_count += space.has_definitions
         if space.deferrals.modes != savepoint.modes and space.defers_all != savepoint.defers_all:
             space.defers_all = savepoint.defers_all  # SET CONSTRAINTS has set it
@@ -450,6 +456,8 @@ class RowTransaction:
                 result.position = length
         del self.savepoints[number + 1 :], space.savepoints[number + 1 :]
         space.log.cut(length)
+        if has_image and self.writes_pages and number >= 0:  # that savepoint was set while it still had a log
+            space.move(space.head)
         self.uses.cut(savepoint.use_count)
         del (
             self.steps[savepoint.step_count :],

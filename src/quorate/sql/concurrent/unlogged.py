@@ -2,15 +2,19 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import apsw
 
+from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.runs import find_foreign_key
+from quorate.sql.concurrent.temporary_tables import writes_only_temporary
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.results import Outcome
+from quorate.sql.dbapi.statements import Statement, words_of
 
 
 def _together(done: list[Outcome]) -> Outcome:
@@ -42,3 +46,29 @@ def write_checked(
         return _together([write_checked(tx, text, run, [one], is_plain=is_plain) for one in items])
     with space.without_refusals():
         return tx.orphans.checked(partial(run, items), space.is_immediate)
+
+
+def maybe_prepare_temporary(tx: RowTransaction, statement: Statement, parameters: Any) -> bool:
+    """Show a version for a statement that writes only temporary tables, and needs no lock. Return False for others."""
+    space = tx.space
+    text = statement.text
+    if tx.writes_pages or statement.pragma or not (space.temporary.exist or statement.verb == "create"):
+        return False
+    first_words = list(islice(words_of(text), 3))
+    # A temporary trigger on a stored table would fire in replays.
+    if "trigger" in first_words or not (space.temporary.exist or {"temp", "temporary"}.intersection(first_words)):
+        return False
+    space.finish_queries()
+    if tx.has_snapshot:
+        space.move(space.head)
+    else:
+        tx.show_current()
+    if not writes_only_temporary(space.engine, text, parameters):
+        return False
+    space.temporary.exist = True
+    if tables := space.plans.reads_of(space.engine, text, parameters).tables:
+        tx.show_current()
+        if tx.level != READ_COMMITTED:
+            tx.note_result(tables, None)
+    space.temporary.has_changes = True
+    return True

@@ -14,6 +14,7 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.sql.concurrent import following
+from quorate.sql.concurrent.cached_ids import CachedIds
 from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
 from quorate.sql.concurrent.new_ids import NEW_ID
@@ -21,7 +22,8 @@ from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.results import PendingRows
 from quorate.sql.concurrent.spooled import RowLog
-from quorate.sql.databases.errors import broken_foreign_key, not_serializable
+from quorate.sql.concurrent.temporary_tables import BEGINNING, TemporaryTables
+from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.sessions import Session
 from quorate.sqlcore import (
@@ -107,6 +109,8 @@ class Workspace:
         # SQLite knows number N as `qN`.
         self.savepoints: list[LogMark] = []
         self.defers_all = False
+        self.temporary = TemporaryTables(engine)
+        self.cached_ids = CachedIds()
         # Queries that may still read from the shown version.
         self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
         # Rows that SQLite has counted as changed although the application has not changed them; and those replayed.
@@ -118,6 +122,7 @@ class Workspace:
         # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
         self.has_definitions, self.definition_count = False, 1
         self._planner: tuple[bytes, Planner] | None = None
+        self._own_plans: tuple[int, Planner] | None = None
         self._own_schema: tuple[int, Schema] | None = None
         self._temporary_schema: tuple[int, Schema] | None = None
 
@@ -139,6 +144,17 @@ class Workspace:
         return self._planner[1]
 
     @property
+    def plans(self) -> Planner:
+        """The planner for the statements of this connection."""
+        shared = self.planner
+        if not self.temporary.exist:
+            return shared
+        own = self._own_plans
+        if own is None or own[0] != self.definition_count or own[1].schema is not shared.schema:
+            own = self._own_plans = (self.definition_count, shared.without_plans())
+        return own[1]
+
+    @property
     def schema(self) -> Schema:
         """That of the shown version, with the definitions of the transaction."""
         if self.session.pinned is None:
@@ -156,6 +172,12 @@ class Workspace:
         if self._temporary_schema is None or self._temporary_schema[0] != self.definition_count:
             self._temporary_schema = (self.definition_count, Schema(self.engine, database))
         return self._temporary_schema[1]
+
+    @property
+    def hides_tables(self) -> bool:
+        """Whether a temporary table has the name of a stored one."""
+        stored = self.planner.schema.entries
+        return any(name in stored and not name.startswith("sqlite_") for name in self.schema_of("temp").entries)
 
     def forget_schema(self) -> None:
         """Note that SQLite may have read or made another schema."""
@@ -227,12 +249,15 @@ class Workspace:
 
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
         """Like `rebase`, but keep the earlier pages. An error changes nothing."""
+        if self.temporary.are_lost:
+            raise ended("an error has rolled back the temporary tables of the transaction")
         before, shapes = self.head, None
         if head.schema != before.schema:
             if self.log:
                 self.move(before)
                 shapes = self._shapes()
             self._planner = None
+            self._own_schema = None
         if self.log or head.tag != before.tag:
             self.finish_queries()
         self.reset()
@@ -285,6 +310,12 @@ class Workspace:
 
     def roll_back_to(self, number: int, *, may_replay: bool) -> None:
         """Take back in SQLite what came after a savepoint, including the commits that it has followed since."""
+        if number == BEGINNING or self.temporary.has_image(number):
+            self.temporary.has_changes = False
+            if self.temporary.has_image(number):
+                self.finish_queries()
+            self.reset()
+            self.temporary.return_to(number)
         if not self.engine.in_transaction:
             return
         length, head = self.savepoints[number]
@@ -434,15 +465,25 @@ class Workspace:
         if self.engine.in_transaction:
             if self.pending and self.engine.txn_state() == apsw.SQLITE_TXN_WRITE:
                 self.finish_queries()
-            self.run("ROLLBACK")
+            if self.temporary.has_changes:
+                self.finish_queries()
+                self.temporary.roll_back_engine(len(self.savepoints))
+            else:
+                self.run("ROLLBACK")
             if self.log and self.replayed_count:
                 self.file.forget_content()
 
     def clear(self) -> None:
         """End a transaction, or a query outside of one."""
         try:
-            self.reset()
+            if self.temporary.is_committed:
+                self.temporary.forget_from(BEGINNING)
+                if self.temporary.has_changes:  # the node has made its own pages for the other changes
+                    self.clear_violation_count()
+                    self.take_changes(self.session.store.pages.new_tag())
+            self.roll_back_to(BEGINNING, may_replay=False)
         finally:
+            self.temporary.is_committed = False
             self.session.pinned = None
             self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()

@@ -90,6 +90,9 @@ class LockingStatement:
             self._locks.release(trail_count)
             self._clock.deadline_ns = deadline_ns
             raise
+        finally:
+            if self._run is not None and (table := self._run.plan.inserted) and self._run.plan.cache_count > 1:
+                self._space.cached_ids.take_back(table.name, self._run.ids[table])
         self._locks.release(trail_count, self._kept)
         return run
 
@@ -116,14 +119,16 @@ class LockingStatement:
         self._undo()
         space.move(space.head)
         space.check_schema()
-        plan = space.planner.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
-        if not plan.is_loggable:
+        plan = space.plans.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
+        if not plan.is_loggable or (space.temporary.exist and space.hides_tables):
             raise UnloggableError
         # A visit to a version with another schema replaces the plans. The run has to stay, because it has the ids.
         if self._run is None or self._schema != space.head.schema:
             self._run, self._schema = StatementRun(space, plan, self._items, self._steps), space.head.schema
         if plan.may_skip and self._obstacles is None:
             self._obstacles = self._run.obstacles()
+        if (table := self._run.plan.inserted) and plan.cache_count > 1:
+            space.cached_ids.lend(space.engine, table, self._run.ids[table])
         self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))
         return self._run
 
@@ -135,6 +140,9 @@ class LockingStatement:
         has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles
         if run.error is not None:
             run.undo()
+            if space.temporary.are_lost:
+                self.has_rolled_back = True
+                raise run.error
             space.move(space.head)
             run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
@@ -145,12 +153,17 @@ class LockingStatement:
             uses = self._maybe_lock_small(run, obstacles or {})
         if uses is None:
             return None
+        for supply in run.ids.values():
+            if supply.is_cached and supply.era != self._locks.era:
+                supply.drop()
+                return None
         if self._doubts:
             self._check_on_current(run)
         # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
         may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
         if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
-            self._tx.note_result(run.plan.tables, partial(_is_repeated, run, _outcome(run)), run)
+            repeat = None if run.plan.reads_temporary else partial(_is_repeated, run, _outcome(run))
+            self._tx.note_result(run.plan.tables, repeat, run)
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
             raise run.error
@@ -215,6 +228,8 @@ class LockingStatement:
     def _maybe_lock_small(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
         """Get the locks and ids of a run. Return None if the statement has to run again."""
         written, deferred = self._space.keys_of(run.changes, dict(run.conflicts))
+        if len(written) > messages.HELD_COUNT_MAX // 10:  # a row with a range has dozens of keys
+            return self._maybe_lock_large(run, obstacles)
         merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
         wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
         merge(wanted.setdefault(_WAIT, {}), written)
@@ -293,14 +308,16 @@ class LockingStatement:
         while guessing := {table: one for table, one in run.ids.items() if one.guessed}:
             count_max = messages.KEY_COUNT_MAX // len(guessing)
             request = messages.LockRequest(keys={table.name: messages.SHARE for table in guessing} | keys)
-            request.wanted_ids = {t.name: (min(len(one.guessed), count_max), one.lowest) for t, one in guessing.items()}
+            for table, supply in guessing.items():
+                count = max(len(supply.guessed), run.plan.cache_count if table is run.plan.inserted else 1)
+                request.wanted_ids[table.name] = (min(count, count_max), supply.lowest)
             answer, keys = self._ask(run, request), {}
             if not (answer.ids or answer.busy or self._may_move):
                 answer.ids = self._ids_on(self._tx.head_in(answer), run, request)
                 is_right = False
             for table, supply in guessing.items():
                 ids = answer.ids.get(table.name, [])
-                is_right &= supply.grant(ids)
+                is_right &= supply.grant(ids, self._locks.era)
                 self._kept |= {messages.row_key(table.name, one): messages.WRITE for one in ids}
                 self._kept[table.name] = messages.SHARE
                 self._space.planner.likely_ids[table.name] = ids[-1] + 1 if ids else 0

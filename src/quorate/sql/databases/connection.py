@@ -35,6 +35,8 @@ _SCHEMA_VERBS: Final = ("create", "drop", "alter", "analyze", "reindex")
 _JOURNAL_PRAGMAS: Final = ("journal_mode", "wal_checkpoint")
 # Inside a transaction, SQLite ignores or refuses a new value for these.
 _OUTSIDE_PRAGMAS: Final = ("page_size", "synchronous", "temp_store")
+# Two calls of `nextval` wait for each other briefly, which a short `lock_timeout` must not turn into an error.
+_SEQUENCE_TIMEOUT_S: Final = 5.0
 _TEMPORARY: Final = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 
 
@@ -442,7 +444,8 @@ def _install_functions(driven: weakref.ref[Driver] | None, file: DatabaseFile) -
     session = file.session
 
     def connect() -> Database:
-        other = PinnedSession(session.runner, session.store, session.timeout_s, DriverOptions(READ_COMMITTED))
+        timeout_s = max(session.timeout_s, _SEQUENCE_TIMEOUT_S)
+        other = PinnedSession(session.runner, session.store, timeout_s, DriverOptions(READ_COMMITTED))
         return Database(other, isolation_level=None, check_same_thread=False)
 
     driver = driven() if driven else None

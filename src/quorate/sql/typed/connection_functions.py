@@ -32,6 +32,7 @@ from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.sequence_connection import SequenceConnection
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
@@ -49,7 +50,7 @@ _CallKey = tuple[str, tuple[Any, ...]]
 
 
 class NeedsTurnError(Exception):
-    """A statement uses the sequence of generated ids, for which its transaction needs the whole database."""
+    """A statement sets the sequence of generated ids, for which its transaction needs the whole database."""
 
 
 def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
@@ -96,11 +97,8 @@ class ConnectionFunctions:
         self.row_notes = RowNotes(engine)
         self.copied_rows = CopiedRows()
         engine.create_scalar_function("quorate_copied", self.copied_rows.value, 2, flags=apsw.SQLITE_DIRECTONLY)
-        self._engine, self._session, self._connect = (
-            engine,
-            session,
-            connect,
-        )
+        self._engine = engine
+        self._session = session
         self._driver: Callable[[], Driver | None] = type(None) if driver is None else weakref.ref(driver)
         self.routines = RoutineState(engine, partial(_is_typed_statement, self._driver))
         self.has_cluster_time = False
@@ -118,8 +116,7 @@ class ConnectionFunctions:
         self._effects: dict[_CallKey, Any] = {}
         self.last_values = LastValues()
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
-        # It commits the steps of sequences at once, so that no transaction waits for another one's.
-        self._other: sqlite3.Connection | None = None
+        self._apart = SequenceConnection(connect)
         # Returns the schema that the running statement sees. Each typed connection sets it.
         self.shown_catalog: Callable[[], Catalog] | None = None
         # The rows of pg_catalog, and whether this statement has checked that they are current.
@@ -240,6 +237,7 @@ class ConnectionFunctions:
         self._results = self._inherited
         self._inherited = {}
         self._run = _NO_RUN
+        self._apart.begin_statement()
         self._is_system_current = False
         self._transaction_start = self._transaction_start or self._statement_start
         self.settings.apply()
@@ -270,8 +268,7 @@ class ConnectionFunctions:
     def close(self) -> None:
         """See `Companion`."""
         self.locks.unlock(None)
-        if self._other is not None:
-            self._other.close()
+        self._apart.close()
 
     def abandon(self, *, is_final: bool) -> None:
         """See `Companion`."""
@@ -295,10 +292,6 @@ class ConnectionFunctions:
         rows: list[Any] = self._engine.execute(sql, parameters).fetchall()
         return rows
 
-    def _run_apart(self, sql: str, parameters: Any = ()) -> list[Any]:
-        self._other = self._other or self._connect()
-        return self._other.execute(sql, parameters).fetchall()
-
     def _has_locked(self, table: str) -> bool:
         """Return whether this transaction has a table to itself, so that another connection would wait for it."""
         driver = self._driver()
@@ -310,18 +303,23 @@ class ConnectionFunctions:
 
     def _catalog(self) -> Catalog:
         driver = self._driver()
-        run = self._run_here if driver is None or self._engine.in_transaction else self._run_apart
+        run = self._run_here if driver is None or self._engine.in_transaction else self._apart.run
         return Catalog(map(SchemaEntry._make, run(ENTRIES.format("main"))))
 
     def _step(self, spelled: str, *position: int) -> int:
         """Run `nextval`, or `setval` for a value and whether it counts as used."""
         self.settings.require_writable("setval()" if position else "nextval()")
-        name, run = (
-            Reader(spelled).table_name(),
-            self._run_here if self._has_locked(sequences.TABLE) else self._run_apart,
-        )
+        name = Reader(spelled).table_name()
+        is_here = self._has_locked(sequences.TABLE)
+        if position or is_here:
+            self._apart.forget(name)
         try:
-            value = sequences.move(run, name, *position) if position else sequences.advance(run, name)
+            if position:
+                value = sequences.move(self._run_here if is_here else self._apart.run, name, *position)
+            elif is_here:
+                value = sequences.advance(self._run_here, name)
+            else:
+                value = self._apart.advance(name)
         except (apsw.SQLError, sqlite3.OperationalError) as error:
             if not str(error).startswith("no such table"):
                 raise
@@ -331,11 +329,23 @@ class ConnectionFunctions:
             self.last_values.note_call(name, value, is_next=not position, is_of_ids=is_of_ids)
         return value
 
+    def _has_ids_alone(self, driver: Driver, table: str) -> bool:
+        branch = None if driver.tx is None else driver.tx.branch
+        if branch is not None and (table in branch.owned or branch.schema.stored_table(table) is None):
+            return True
+        return self._has_locked("sqlite_sequence")
+
     def _step_ids(self, name: str, position: tuple[int, ...]) -> int:
         if (table := table_of_ids(self._catalog(), name)) is None:
             raise sequences.missing_sequence(name)
-        if not self._has_locked("sqlite_sequence"):
-            raise NeedsTurnError
+        driver = self._driver()
+        if driver is not None and not self._has_ids_alone(driver, table):
+            driver.space.cached_ids.forget(table)
+            # A transaction that has the whole table generates ids from its snapshot.
+            needs_turn = position or (driver.tx is not None and driver.tx.locks.held.get(table) == messages.WRITE)
+            if needs_turn or (number := self._apart.next_id(driver.tx, table)) is None:
+                raise NeedsTurnError
+            return number
         value, is_called = position or (lowest_new_id(self._engine, Schema(self._engine).table(self._engine, table)), 1)
         if not position:
             value = max(value, self.routines.reserved_ids.get(table, 0) + 1)

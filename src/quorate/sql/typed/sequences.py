@@ -43,6 +43,7 @@ class SequenceChange(NamedTuple):
     name: str
     # A table and a column, or nothing for NONE. None without OWNED BY.
     owned_by: tuple[str, ...] | None = None
+    cache_count: int | None = None
 
 
 class IdsChange(NamedTuple):
@@ -53,6 +54,7 @@ class IdsChange(NamedTuple):
     restarts: bool
     # None for the start.
     next_id: int | None
+    cache_count: int | None
 
 
 _COLUMNS: Final = ", ".join(SequenceRow._fields)
@@ -71,6 +73,15 @@ def advance(run: Run, name: str) -> int | None:
     if not rows and name in all_sequences(run):
         raise sql_error("2200H", f'nextval: reached the end of sequence "{name}"')
     return int(rows[0][0]) if rows else None
+
+
+def reserve(run: Run, name: str, count: int) -> range:
+    """Return the next values of a sequence that was called; none if it ends before the last one."""
+    end = "last + ?2 * increment"
+    where = f"name = ?1 AND is_called AND typeof({end}) = 'integer' AND {end} BETWEEN lowest AND highest"
+    for last, step in run(f"UPDATE {TABLE} SET last = {end} WHERE {where} RETURNING last, increment", (name, count)):
+        return range(last - (count - 1) * step, last + step, step)
+    return range(0)
 
 
 def move(run: Run, name: str, value: int, is_called: int) -> int | None:
@@ -124,7 +135,9 @@ def define_sequence(
             else:
                 given = _options(reader)
                 row = _with_options(given, known.get(name), name)
-                changes.append(SequenceChange(name if verb == "alter" else "", row.name, given.get("owned_by")))
+                changes.append(
+                    SequenceChange(name if verb == "alter" else "", row.name, given.get("owned_by"), given.get("cache"))
+                )
             # A definition of the table makes this transaction write pages, so that `nextval` sees its change.
             run(f"CREATE TABLE IF NOT EXISTS {TABLE} ({_COLUMNS}, PRIMARY KEY (name)) WITHOUT ROWID")
             (current,) = run(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
@@ -139,7 +152,7 @@ def _change_of_ids(reader: Reader, name: str, table: str) -> IdsChange:
     row = _with_options(given, SequenceRow(name), name)
     if row.increment != 1 or row.cycles or row.lowest != 1:
         raise sql_error("0A000", f'"{name}" gives the ids of {table}; change it with ALTER TABLE ... ALTER COLUMN')
-    return IdsChange(table, given.get("start"), "last" in given, given.get("last"))
+    return IdsChange(table, given.get("start"), "last" in given, given.get("last"), given.get("cache"))
 
 
 def new_sequence(name: str, options: str) -> SequenceRow:
@@ -169,6 +182,8 @@ def _options(reader: Reader) -> dict[str, Any]:
             given["owned_by"] = _owner(reader)
         else:
             given |= {"type": reader.type().name} if word == "as" else {"name": reader.name()}
+    if given.get("cache", 1) < 1:
+        raise sql_error("22023", f"CACHE ({given['cache']}) must be greater than zero")
     return given
 
 

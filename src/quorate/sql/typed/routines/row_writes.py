@@ -8,13 +8,14 @@ import apsw
 
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.routines.site import Services
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.sequences import set_last_id
-from quorate.sqlcore import TERMS_PREFIX, RowChange, messages
+from quorate.sqlcore import TERMS_PREFIX, RowChange, View, messages
 
 _FOREIGN_KEYS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 
@@ -71,19 +72,15 @@ def _reserve_ids(tx: RowTransaction, table: str, count: int, last_id: int) -> li
     if tx.writes_pages:
         set_last_id(lambda *call: space.engine.execute(*call).fetchall(), table, lowest + count - 1)
         return list(range(lowest, lowest + count))
-    snapshot = space.head
-    head = snapshot
+    head = space.head
     while True:
         answer = tx.locks.ask(messages.LockRequest(snapshot=head.tag, wanted_ids={table: (count, lowest)}))
         if answer.ids:
             return answer.ids[table]
         # The coordinator does not know which ids were used since that version.
         head = tx.head_in(answer)
-        try:
-            space.show(head)
-            lowest = lowest_new_id(space.engine, space.schema.table(space.engine, table))
-        finally:
-            space.show(snapshot)
+        with side_view(space.session, View(head)) as engine:
+            lowest = max(lowest, lowest_new_id(engine, space.schema.table(space.engine, table)))
 
 
 class WrittenRow(NamedTuple):

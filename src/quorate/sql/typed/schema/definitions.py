@@ -48,7 +48,7 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     verb = parser.expect(*runners)
     runners[verb](editor, parser)
     parser.expect_end()
-    if verb in ("create", "alter") and editor.tx.writes_pages:  # it may have compiled a view or a trigger
+    if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger
         indexes.remove_lookups_from_triggers(editor)
 
 

@@ -13,6 +13,7 @@ import apsw
 
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
 from quorate.sql.databases.keys import repeated
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.catalog import Catalog
@@ -86,6 +87,7 @@ class Editor:
         first = site.catalog()
         self._text, self._hints = text, first.hints
         self._catalog: Catalog | None = first
+        self._is_temporary = False
 
     def guarded(self, work: Callable[[], T]) -> T:
         """Do some work within the limits of the connection."""
@@ -103,7 +105,12 @@ class Editor:
 
     def run(self, sql: str, parameters: Any = ()) -> list[Any]:
         """Run any statement."""
-        assert self.tx.writes_pages, "`lock` comes first"
+        if not self.tx.writes_pages:
+            assert self._is_temporary, "`lock` comes first"
+            if self.guarded(lambda: writes_only_temporary(self.engine, sql, parameters)):
+                self.tx.space.temporary.has_changes = True
+            else:
+                self.lock(keys=[messages.DATABASE])
         self._catalog = None
         self.tx.space.note_definition()
         with self.tx.space.without_effects():
@@ -140,6 +147,11 @@ class Editor:
         if self.engine.pragma("query_only"):
             raise sql_error("25006", "attempt to write a readonly database")
         names = [entry.name for name in tables if (entry := self.catalog.by_name.get(folded(name)))]
+        keys = list(keys)
+        concerned = [*tables, *map(messages.table_of, keys)]
+        if concerned and not tx.writes_pages and all(self.schema_of(name) == "temp" for name in concerned):
+            self.begin_temporary()
+            return
         wanted = dict.fromkeys([*names, *(name + messages.REFERENCES for name in names), *keys], messages.WRITE)
         if is_first := not tx.writes_pages:
             self._catalog = None
@@ -148,6 +160,15 @@ class Editor:
         self.guarded(lambda: tx.lock_for_definition(wanted))
         if is_first and len(names) < len(tables):
             self.lock(*tables)
+
+    def begin_temporary(self) -> None:
+        """In place of `lock`, for what only this connection sees."""
+        if self.engine.pragma("query_only"):
+            raise sql_error("25006", "attempt to write a readonly database")
+        self._is_temporary = True
+        self.guarded(self.tx.space.finish_queries)
+        if self.tx.branch is not None:
+            self.tx.space.temporary.keep_image(BEGINNING)
 
     def find(self, name: str, *kinds: str) -> TableDefinition:
         """Return a table, or something of the given kinds."""

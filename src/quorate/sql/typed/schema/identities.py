@@ -16,6 +16,7 @@ from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
+_CACHE: Final = re.compile(r"\bcache\s++(\d++)", re.IGNORECASE)
 # The options that ids of rows can follow.
 _PLAIN: Final = re.compile(
     r"(?:\s*+(?:start(?: with)? ([1-9]\d*+)|increment(?: by)? 1\b|minvalue 1\b"
@@ -40,6 +41,21 @@ def first_id(column: ColumnDefinition) -> int:
     """Return where the ids of a rowid begin."""
     found = _PLAIN.fullmatch(column.identity_options)
     return int(found[1] or 1) if found else 1
+
+
+def cache_count(column: ColumnDefinition) -> int:
+    """Return the CACHE of an identity."""
+    found = _CACHE.search(column.identity_options)
+    return int(found[1]) if found else 1
+
+
+def set_cache_count(editor: Editor, table: TableDefinition, column: ColumnDefinition, count: int) -> None:
+    """Change the CACHE of an identity in a locked table."""
+    options = f"{_CACHE.sub('', column.identity_options).strip()} CACHE {count}".strip()
+    sequences.new_sequence(column.name, options)  # refuses an invalid count
+    editor.rewrite_table(with_column(table, replace(column, identity_options=options)))
+    if sequence := sequence_of(column):
+        editor.site.define(f"ALTER SEQUENCE {sequence} CACHE {count}")
 
 
 def last_id(editor: Editor, table: str) -> int:
@@ -68,14 +84,17 @@ def restart(editor: Editor, table: TableDefinition, column: ColumnDefinition, va
 
 def alter_ids(editor: Editor, change: IdsChange) -> None:
     """Run ALTER SEQUENCE for a rowid."""
-    if change.start is not None:
+    if change.start is not None or change.cache_count is not None:
         editor.lock(change.table)
     table = editor.find(change.table)
     if (key := rowid_column(table)) is None:
         raise sql_error("42P01", f'the key of "{table.name}" no longer has a sequence')
+    count = change.cache_count or cache_count(key)
     if change.start is not None:
         key = replace(key, identity_options=f"START WITH {change.start}")
         editor.rewrite_table(with_column(table, key))
+    if count != cache_count(key):
+        set_cache_count(editor, table, key, count)
     if change.restarts:
         sequences.set_last_id(editor.site.run, table.name, (change.next_id or first_id(key)) - 1)
 

@@ -1,13 +1,13 @@
-"""OWNED BY, which makes a sequence restart with a table, and disappear with a column.
+"""CACHE, and OWNED BY, which makes a sequence restart with a table, and disappear with a column.
 
 The table of sequences has no place for an owner. So the owner is stored as an enum type is, in the note of a view
-without rows. Earlier releases ignore that view, as they ignore OWNED BY.
+without rows. Earlier releases ignore that view, as they ignore OWNED BY. CACHE has a view of its own.
 
 Programs for those releases drop such a sequence themselves, after its table. To keep them working, a sequence that
 was dropped with its owner leaves a note without an owner, and one DROP SEQUENCE succeeds for that note.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,10 +17,10 @@ from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import alter_ids, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
-from quorate.sql.typed.schema.texts import INTERNAL, noted, with_words_replaced
+from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_words_replaced
 from quorate.sql.typed.sequences import IdsChange, define_sequence
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore import folded, quoted
+from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
 
 _KIND: Final = "sequence_owner"
@@ -46,6 +46,26 @@ def _set_owner(editor: Editor, sequence: str, owner: tuple[str, ...] | None) -> 
         editor.run(f"CREATE VIEW {noted(view, NamedDefinition(sequence, owner))} AS SELECT 1 WHERE 0")
 
 
+def _cache_view(sequence: str) -> str:
+    return f"{INTERNAL}sequence_cache_{sequence.encode().hex()}"
+
+
+def stored_cache_count(entries: Mapping[str, SchemaEntry], sequence: str) -> int:
+    """Return the CACHE of a sequence."""
+    view = entries.get(_cache_view(sequence))
+    note = None if view is None else note_after(Tokens(view.sql), 2, NamedDefinition)
+    return 1 if note is None else int(note.values[0])
+
+
+def _set_cache_count(editor: Editor, sequence: str, count: int) -> None:
+    if sequence and count != stored_cache_count(editor.catalog.by_name, sequence):
+        view = _cache_view(sequence)
+        editor.lock()
+        editor.run(f"DROP VIEW IF EXISTS {quoted(view)}")
+        if count > 1:
+            editor.run(f"CREATE VIEW {noted(view, NamedDefinition(sequence, (str(count),)))} AS SELECT 1 WHERE 0")
+
+
 def owned_sequences(catalog: Catalog, *names: str) -> list[str]:
     """Return the sequences that OWNED BY has given to a table, or to a table and column."""
     wanted = tuple(map(folded, names))
@@ -60,6 +80,10 @@ def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[
         if isinstance(change, IdsChange):
             alter_ids(editor, change)
             continue
+        cache_count = change.cache_count or stored_cache_count(editor.catalog.by_name, change.old_name)
+        _set_cache_count(editor, change.name, cache_count)
+        if change.old_name != change.name:
+            _set_cache_count(editor, change.old_name, 1)
         before = _owners(editor.catalog)
         owner = before.get(change.old_name) or None
         if change.old_name and change.name not in ("", change.old_name):

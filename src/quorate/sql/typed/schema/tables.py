@@ -20,7 +20,7 @@ from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent, running_text
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded, messages, quoted
+from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
 _OLD: Final = "quorate_old_rows"
@@ -49,7 +49,10 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
         query = parser.source(parser.place, end - 2 * (parser.words[end - 2 : end] == ["with", "data"]))
         query, parser.place = f"SELECT * FROM ({query}) AS q LIMIT 0" if is_empty else query, parser.words.index("")
     if not (may_exist and folded(name) in editor.catalog.by_name):
-        editor.lock(keys=[messages.DATABASE] * is_temporary)
+        if is_temporary:
+            editor.begin_temporary()
+        else:
+            editor.lock()
     if not (may_exist and folded(name) in editor.catalog.by_name):
         editor.require_free(name)
         table = TableDefinition(name, columns=tuple(columns), stored=", ".join(options))

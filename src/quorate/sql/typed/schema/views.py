@@ -115,7 +115,10 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
     may_exist, name = parser.take("if not exists"), parser.table_name()
     columns = tuple(map(ColumnDefinition, parser.names() if parser.word == "(" else ()))
     _, start, _ = parser.expect("as"), parser.place, parser.query()
-    editor.lock()
+    if is_temporary:
+        editor.begin_temporary()
+    else:
+        editor.lock()
     if may_exist and folded(name) in editor.catalog.by_name:
         return
     text = _new_view_text(editor, TableDefinition(name, "view", columns, query=parser.source(start)))
