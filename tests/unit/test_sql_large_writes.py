@@ -1,14 +1,18 @@
 """Large and long transactions beside other writers of their tables."""
 
+import contextlib
 import random
 import tracemalloc
 
 import pytest
 
+import quorate.sql
 from quorate.kernel import marks
 from quorate.server.sql import recent_commits
-from quorate.sql import IntegrityError, LockTimeout, SerializationFailure
+from quorate.sql import IntegrityError, LockTimeout, SerializationFailure, _undo
 from quorate.sql.concurrent import large_runs, spooled, transaction
+from quorate.sql.concurrent.long_inserts import without_middle_rows
+from quorate.sql.csv_import import import_csv
 from quorate.sqlcore import RowChange
 from tests.unit.test_sql_branches import assert_no_page_is_missing_or_left
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
@@ -201,3 +205,43 @@ def test_a_spooled_log_is_a_list():
         log.cut(end)
         del model[end:]
         assert (len(log), list(log), set(log.tables)) == (len(model), model, {one.table for one in model})
+
+
+def test_an_undo_waits_only_for_the_writers_of_its_rows(db):
+    with contextlib.ExitStack() as stack:
+
+        def opened(name, **options):
+            sql = quorate.sql.open(db, name, isolation_level=None, timeout=1, **options)
+            return stack.enter_context(contextlib.closing(sql))
+
+        for name in ("past", "present"):
+            (sql := opened(name, dialect="postgresql")).execute(
+                """CREATE TABLE a (id serial PRIMARY KEY, n int UNIQUE); CREATE TABLE b (a int REFERENCES a ON DELETE CASCADE);
+                INSERT INTO a (n) SELECT generate_series(1, 600); INSERT INTO b VALUES (1)"""
+            )
+        sql.execute("UPDATE a SET n = -n; DELETE FROM a WHERE id > 300")
+        sql.execute("BEGIN; INSERT INTO a (n) VALUES (1000)")
+        with _undo.planned(opened("past"), present := opened("present"), {"a": ""}, _undo.UndoOptions()) as plans:
+            _undo.apply_plans(present, plans)
+        sql.commit()
+        assert sql.execute("SELECT count(*), min(n), (SELECT count(*) FROM b) FROM a").fetchone() == (601, 1, 1)
+
+
+@pytest.mark.parametrize("odd", ["(1, '), (')", "((SELECT count(*) + 1 FROM child), 'z')", "(1 /* ), ( */, 'z')"])
+def test_a_long_insert_is_planned_without_its_plain_rows(site, odd):
+    rows = [f"(abs(?), 'name {number}')" for number in range(150)]
+    text = f"INSERT INTO t (n, name) VALUES {', '.join([*rows[:100], odd, *rows[100:]])}, (1, ?) ON CONFLICT DO NOTHING"
+    short, _ = without_middle_rows(text)
+    assert len(short) < len(text) / 2
+    assert ("child" in short) == ("child" in odd)
+    assert site.plain.execute(f"{text} RETURNING n", [*[-1] * 150, "a"]).fetchall() == [(1,)] * 151
+
+
+def test_a_csv_file_is_added_to_a_typed_table_beside_an_open_writer(db, tmp_path):
+    (path := tmp_path / "rows.csv").write_text("\n".join(["n", *map(str, range(600))]))
+    one, other = (quorate.sql.open(db, "csv", dialect="postgresql", isolation_level=None, timeout=1) for _ in range(2))
+    with contextlib.closing(one), contextlib.closing(other):
+        one.execute("CREATE TABLE a (id serial PRIMARY KEY, n int UNIQUE)")
+        one.execute("BEGIN; INSERT INTO a (n) VALUES (-1)")
+        assert import_csv(other, path, "a") == 600
+        assert one.execute("SELECT count(*) FROM a").fetchone() == (601,)

@@ -138,7 +138,7 @@ def _undo_rows(
         if (count := _undo.later_commit_count(past, present)) is not None:
             echo(f"later commits: {count:,}; this discards only their changes to the rows above")
         row_count = sum(plan.counts.total() for plan in plans)
-        if row_count > _QUICK_ROW_COUNT_MAX:
+        if row_count > _QUICK_ROW_COUNT_MAX and not _undo.locks_only_rows(plans):
             echo(f"warning: other writers wait for all {row_count:,} rows, and may time out; --where splits the undo")
         if is_confirmed or _ask():
             for note in _undo.apply_plans(present, plans):

@@ -9,7 +9,7 @@ from quorate.sql.undo.databases import (
     skip_all_ids,
 )
 from quorate.sql.undo.plans import UndoOptions
-from quorate.sql.undo.rows import apply_plans, planned
+from quorate.sql.undo.rows import apply_plans, locks_only_rows, planned
 
 __all__ = [
     "LOCK_TIMEOUT_S",
@@ -17,6 +17,7 @@ __all__ = [
     "apply_plans",
     "keeping_turn",
     "later_commit_count",
+    "locks_only_rows",
     "note_origin",
     "planned",
     "replace_database",

@@ -6,7 +6,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
-from itertools import islice
+from itertools import groupby, islice
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -36,6 +37,8 @@ _IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A\d{1,3}(?:\.[12]\d\d){3}$|\
 # Bytes as the formats `csv` and `spreadsheet` have them.
 _PYTHON_BYTES: Final = re.compile(r"""b(['"])(?:(?!\1)[ -\[\]-~]|\\[\\'tnr]|\\x[0-9a-f]{2})*+\1""")
 _SQL_BYTES: Final = re.compile(r"X'((?:[0-9A-F]{2})*+)'")
+_BATCH_ROW_COUNT: Final = 250
+_OF_ONE_ROW: Final = (sqlite3.DataError, sqlite3.IntegrityError, sqlite3.ProgrammingError)
 
 
 class _Content(NamedTuple):
@@ -227,8 +230,10 @@ def _exact_content(path: Path, table: TableDefinition | None, *, is_typed: bool)
 # -- the table --------
 
 
-def _insert(connection: Any, table: str, columns: list[ColumnDefinition], values: list[Any]) -> int:
-    """Insert a row. The database computes its generated columns, and an id that is missing."""
+def _insertion(
+    connection: Any, table: str, columns: list[ColumnDefinition], values: list[Any]
+) -> tuple[str, list[Any]]:
+    """Return the statement for a row. The database computes its generated columns, and an id that is missing."""
     given = {
         one.name: value
         for one, value in zip(columns, values, strict=True)
@@ -236,7 +241,36 @@ def _insert(connection: Any, table: str, columns: list[ColumnDefinition], values
     }
     overriding = "OVERRIDING SYSTEM VALUE" if connection._typed else ""
     rows = f"{listed(given)} {overriding} VALUES ({', '.join('?' * len(given))})" if given else "DEFAULT VALUES"
-    return int(connection.execute(f"INSERT INTO {quoted(table)} {rows}", [*given.values()]).rowcount)
+    return f"INSERT INTO {quoted(table)} {rows}", [*given.values()]
+
+
+def _maybe_insert_together(connection: Any, statements: list[tuple[str, list[Any]]]) -> int | None:
+    """Insert rows with few requests for locks. Return their number, or None if one is refused and none was inserted."""
+    connection.execute("SAVEPOINT quorate_rows")
+    count: int | None = None
+    try:
+        alike = groupby(statements, itemgetter(0))
+        count = sum(connection.executemany(text, map(itemgetter(1), rows)).rowcount for text, rows in alike)
+    except _OF_ONE_ROW:
+        connection.execute("ROLLBACK TO quorate_rows")
+    connection.execute("RELEASE quorate_rows")
+    return count
+
+
+def _insert_rows(connection: Any, path: Path, table: str, content: _Content, *, locks_rows: bool) -> int:
+    count = 0
+    rows = iter(content.rows)
+    while batch := list(islice(rows, _BATCH_ROW_COUNT if locks_rows else 1)):
+        statements = [_insertion(connection, table, content.columns, values) for _, values in batch]
+        if locks_rows and (added := _maybe_insert_together(connection, statements)) is not None:
+            count += added
+            continue
+        for (line, _), statement in zip(batch, statements, strict=True):
+            try:
+                count += connection.execute(*statement).rowcount
+            except _OF_ONE_ROW as cause:
+                raise line_error(path, line, str(cause)) from None
+    return count
 
 
 @contextmanager
@@ -300,9 +334,9 @@ def import_csv(
     for column in content.columns:
         if column.generated:
             report(f"note: the table computes {column.name!r}, so its cells are left out")
-    count = 0
+    locks_rows = is_typed and table is not None and not replace
     connection.execute("PRAGMA foreign_keys = ON")
-    connection.execute("BEGIN IMMEDIATE")
+    connection.execute("BEGIN" if locks_rows else "BEGIN IMMEDIATE")
     with connection, ExitStack() as replacement:
         if table is None:
             pairs = zip(content.columns, content.declarations, strict=True)
@@ -316,9 +350,4 @@ def import_csv(
             replacement.enter_context(_emptied(connection, name, [one.name for one in content.columns], report))
         if table and any(child.name == table.name for child, _ in catalog.referrers(name)):
             connection.execute("PRAGMA defer_foreign_keys = ON")  # a row may come before its parent
-        for line, values in content.rows:
-            try:
-                count += _insert(connection, name, content.columns, values)
-            except (sqlite3.DataError, sqlite3.IntegrityError, sqlite3.ProgrammingError) as cause:
-                raise line_error(path, line, str(cause)) from None
-    return count
+        return _insert_rows(connection, path, name, content, locks_rows=locks_rows)

@@ -167,6 +167,8 @@ def broken_reference(
         table = schema.table(engine, change.table)
         if change.is_lock or not (table.references or table.referrers):
             continue
+        if change.old and change.new and table.linked(change.old) == table.linked(change.new):
+            continue
         for key, values in (*added_references(table, change), *removed_parents(table, change)):
             if is_due(key) and (key, values) not in checked:
                 if len(checked) >= _CHECKED_COUNT_MAX:

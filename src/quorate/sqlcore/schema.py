@@ -1,8 +1,9 @@
 """What row logs need to know about the tables of one version of a schema."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 import apsw
@@ -91,6 +92,13 @@ class TableFacts:
     statements: dict[object, str] = field(default_factory=dict)
     # See `Schema.words_for`.
     words: frozenset[str] | None = None
+    # Returns the values of a row that are in `references` or `referrers`. Most updates change none of them.
+    linked: Callable[[tuple[Any, ...]], object] = field(init=False)
+
+    def __post_init__(self) -> None:
+        places = [one.place for key in self.references for one in key.child_columns]
+        places += [one.place for key in self.referrers for one in key.parent_columns]
+        self.linked = itemgetter(*places) if places else len
 
 
 class Schema:

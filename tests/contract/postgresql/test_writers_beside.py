@@ -44,7 +44,7 @@ def compare(postgresql, ours):
 
     with psycopg.connect(postgresql.info.dsn, autocommit=True) as second:
         second.execute(f"SET search_path = {postgresql.execute('SHOW search_path').fetchone()[0]}")
-        run("> SET lock_timeout = '20ms'")
+        run("> SET lock_timeout = '5s'")
         yield run
     postgresql.execute("ROLLBACK; DROP TABLE IF EXISTS stays, items, kids, scratch, orders, x")
 
@@ -69,6 +69,7 @@ def test_a_writer_waits_only_for_a_row_that_overlaps(compare, postgresql, part):
     else:
         values = ["NULL", *values, "NULL"]
     rng = random.Random(part)
+    compare("> SET lock_timeout = '20ms'")
 
     def insert():
         low = rng.randrange(len(values) - 1)

@@ -15,7 +15,9 @@ The design rests on these choices:
   (`sql/concurrent/branches.py`). Merging pages instead would need reserved page numbers and edits of SQLite's free
   list.
 - An `INSERT` is rewritten to take its ids from the coordinator. Blocks of ids for each client would not rise in the
-  order of inserts.
+  order of inserts, so they need CACHE (`cached_ids.py`).
+- A large transaction keeps its log on disk (`spooled.py`), has its locks packed (`large_runs.py`), and replays the logs
+  of the others instead of its own (`following.py`).
 - A serializable transaction repeats its queries at the commit if their tables have changed. That needs no locks on
   reads.
 """

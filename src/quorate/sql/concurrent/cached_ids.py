@@ -21,11 +21,12 @@ def cache_count_of(definition: str) -> int:
     """Return how many ids to ask for at least, from the stored text of a table."""
     if "cache" not in definition.lower():
         return 1
-    from quorate.sql.typed.schema.identities import cache_count, rowid_column
+    from quorate.sql.typed.schema.identities import rowid_column
     from quorate.sql.typed.schema.stored import read_table
+    from quorate.sql.typed.sequences import cache_size
 
     key = rowid_column(read_table(definition)[0])
-    return 1 if key is None else min(cache_count(key), COUNT_MAX)
+    return 1 if key is None else min(cache_size(key.identity_options), COUNT_MAX)
 
 
 class _Spare(NamedTuple):

@@ -12,6 +12,7 @@ import apsw
 
 from quorate.sql.concurrent.cached_ids import cache_count_of
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
+from quorate.sql.concurrent.long_inserts import GAP, without_middle_rows
 from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert, triggers_choose_ids
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.upserts import rewrite_upsert, tables_of_trigger_upserts
@@ -158,6 +159,12 @@ class Planner:
     def _new_plan(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:
         from apsw.ext import query_info
 
+        if shortened := without_middle_rows(text):
+            short, rows = shortened
+            plan = self._new_plan(engine, short, [None] * query_info(engine, without_clauses(short)).bindings_count)
+            plan.text = plan.text.replace(GAP, rows)
+            plan.displacing_text = plan.displacing_text.replace(GAP, rows)
+            return plan
         tokens = Tokens(text)
         verb, is_locking = tokens.find(VERBS), has_clause(tokens)
         plain = without_clauses(text) if is_locking else text

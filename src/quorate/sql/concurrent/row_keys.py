@@ -8,6 +8,7 @@ alone. So the update of a parent's other columns does not wait for new children,
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 import apsw
@@ -56,6 +57,7 @@ class RowKeys:
         self._schema = schema
         self._indexes: dict[str, list[UniqueIndex]] = {}
         self._key_columns: dict[str, list[ColumnFacts]] = {}
+        self._watched: dict[str, Callable[[Values], object]] = {}
 
     def unique_indexes(self, engine: apsw.Connection, table: TableFacts) -> list[UniqueIndex]:
         """Return the unique indexes of a table."""
@@ -78,6 +80,14 @@ class RowKeys:
             found += [column for one in self.unique_indexes(engine, table) if not one.query for column in one.columns]
             self._key_columns[table.name] = found
         return found
+
+    def _read_watched(self, engine: apsw.Connection, table: TableFacts) -> Callable[[Values], object]:
+        """Return what picks the values whose change needs more keys than that of the row."""
+        columns = [column for one in self.unique_indexes(engine, table) for column in one.columns]
+        columns += [column for key in table.references for column in key.child_columns]
+        columns += self.key_columns(engine, table)
+        self._watched[table.name] = itemgetter(*(one.place for one in columns)) if columns else len
+        return self._watched[table.name]
 
     def _keeps_keys(self, engine: apsw.Connection, table: TableFacts, old: Values, new: Values | None) -> bool:
         columns = self.key_columns(engine, table)
@@ -142,6 +152,10 @@ class RowKeys:
             now[table.name] = messages.SHARE
             if old is not None:
                 now[key_of_row(table, change.old_rowid, old)] = messages.WRITE
+            if old and new and change.old_rowid == change.new_rowid:
+                watched = self._watched.get(table.name) or self._read_watched(engine, table)
+                if watched(old) == watched(new):
+                    continue
             if old is not None and (
                 new is None or identity_of(table, change.old_rowid, old) != identity_of(table, change.new_rowid, new)
             ):
@@ -173,8 +187,12 @@ def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, V
     """Add the keys of values in parents."""
     for foreign_key, values in references:
         columns, group = foreign_key.parent_columns, foreign_key.parent + messages.REFERENCES
-        text = _text(map(as_stored, columns, values), [one.collation for one in columns])
-        key = f"{group}\0{[one.place for one in columns]}\0{text}"
+        first = columns[0]
+        if len(values) == 1 and type(values[0]) is int and "int" in first.declared_type:  # the same key, sooner
+            key = f"{group}\0[{first.place}]\0{values[0]}"
+        else:
+            text = _text(map(as_stored, columns, values), [one.collation for one in columns])
+            key = f"{group}\0{[one.place for one in columns]}\0{text}"
         keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))
 
 

@@ -161,7 +161,7 @@ def new_sequence(name: str, options: str) -> SequenceRow:
 
 
 def cache_size(options: str) -> int:
-    """Return what the options of a sequence say after CACHE. It has no effect."""
+    """Return what the options of a sequence say after CACHE."""
     return int(_options(Reader(options)).get("cache", 1))
 
 

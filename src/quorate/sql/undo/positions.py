@@ -66,6 +66,15 @@ def advance_to(engine: apsw.Connection, used: Positions) -> list[str]:
     return notes
 
 
+def is_behind(engine: apsw.Connection, used: Positions) -> bool:
+    """Return whether `advance_to` would change the position of a table or sequence of the same name."""
+    own = read_positions(engine)
+    if any(key in own.ids and other.last > own.ids[key].last for key, other in used.ids.items()):
+        return True
+    pairs = ((other, own.sequences.get(name, other)) for name, other in used.sequences.items())
+    return any(other != row and _is_ahead(other, row) for other, row in pairs)
+
+
 def noted_ids(engine: apsw.Connection) -> dict[str, int]:
     """Return the content of `sqlite_sequence`, with the rows that `reserve_ids` has left."""
     if not engine.table_exists("main", "sqlite_sequence"):

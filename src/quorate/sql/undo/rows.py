@@ -5,19 +5,25 @@ keys are off meanwhile, because a cascade would change rows that the preview has
 """
 
 import marshal
+import math
+import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
 
 import apsw
 
 from quorate.kernel.errors import Conflict, UsageError
+from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
+from quorate.sql.concurrent.pinned_sessions import PinnedSession
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases import Database
+from quorate.sql.dbapi.statements import Statement
 from quorate.sql.files import snapshot
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.typed.schema.model import listed
 from quorate.sql.undo.plans import RowAction, TablePlan, UndoOptions, packed
-from quorate.sql.undo.positions import Positions, advance_to, read_positions
+from quorate.sql.undo.positions import Positions, advance_to, is_behind, read_positions
 from quorate.sql.undo.tables import StoredRow, TableVersion, create_again
 from quorate.sqlcore import ForeignKey, folded, pragma_rows, quoted
 
@@ -43,32 +49,101 @@ def planned(
 
 
 def apply_plans(present: Database, plans: Sequence[TablePlan]) -> list[str]:
-    """Write all differences or none, while other writers wait. Return notes for the operator.
+    """Write all differences or none. Return notes for the operator.
 
     Raises:
         Conflict: One of the rows or tables has changed since it was compared.
         UsageError: The result would violate a constraint.
     """
+    if not present._file.keeps_turn and locks_only_rows(plans):
+        # Old orphans, and rows that a check now refuses, need the rules below. These also explain each refusal.
+        with suppress(_NeedsDatabaseError, UsageError, sqlite3.IntegrityError):
+            _apply_with_row_locks(present, plans)
+            return []
     present.execute("PRAGMA foreign_keys = OFF")
     present.execute("BEGIN IMMEDIATE")
     with present, present._using() as engine, ExitStack() as stack:
         used = read_positions(engine)
-        for plan in plans:
-            expected = None if plan.is_dropped else plan.present.definition
-            if catalog_of(engine).describe(plan.past.name) != expected:
-                raise _changed_meanwhile(f"the definition of {plan.past.name}")
+        _check_definitions(engine, plans)
         for plan in plans:
             if plan.is_dropped:
                 create_again(plan.past, engine)
         writers = [stack.enter_context(closing(_TableWriter(plan, engine))) for plan in plans]
         for writer in writers:
-            writer.write()
+            writer.write(may_ignore_checks=True)
         for writer in writers:
             writer.check_parents()
             writer.check_children()
         if engine.table_exists("main", _DUPLICATES) and pragma_rows(engine, "foreign_key_check", _DUPLICATES):
             raise UsageError("the rows would violate a deferrable unique constraint; nothing was changed")
         return advance_to(engine, used) + advance_to(engine, _earlier_positions(plans))
+
+
+def _check_definitions(engine: apsw.Connection, plans: Sequence[TablePlan]) -> None:
+    for plan in plans:
+        expected = None if plan.is_dropped else plan.present.definition
+        if catalog_of(engine).describe(plan.past.name) != expected:
+            raise _changed_meanwhile(f"the definition of {plan.past.name}")
+
+
+def locks_only_rows(plans: Sequence[TablePlan]) -> bool:
+    """Return whether other writers can probably go on. Untyped tables may be in a cluster without row locks."""
+    is_typed = all(column.is_typed for plan in plans for column in plan.past.definition.columns)
+    return is_typed and not any(plan.is_dropped or _needs_definitions(plan.present) for plan in plans)
+
+
+def _needs_definitions(table: TableVersion) -> bool:
+    """Return whether triggers have to be removed, or something else keeps the changes out of a row log."""
+    return table.facts.has_guards or bool(table.application_triggers()) or not table.facts.is_loggable
+
+
+class _NeedsDatabaseError(Exception):
+    """The undo cannot be an ordinary write."""
+
+
+class _RowSteps:
+    """The whole undo as the `Steps` of one statement. The driver locks its rows, and checks their foreign keys."""
+
+    postpones_keys = False
+
+    def __init__(self, space: Workspace, plans: Sequence[TablePlan]) -> None:
+        self._space = space
+        self._plans = plans
+
+    def __call__(self, _text: str, _parameters: Any) -> tuple[list[Any], int]:
+        engine = self._space.engine
+        _check_definitions(engine, self._plans)
+        is_logged = self._space.recorder.changes is not None
+        if not is_logged or any(_needs_definitions(TableVersion(engine, one.past.name)) for one in self._plans):
+            raise _NeedsDatabaseError
+        used = read_positions(engine)
+        engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 0)
+        try:
+            for plan in self._plans:
+                with closing(_TableWriter(plan, engine)) as writer:
+                    writer.write(may_ignore_checks=False)
+        finally:
+            engine.config(apsw.SQLITE_DBCONFIG_ENABLE_FKEY, 1)
+        if is_behind(engine, used) or is_behind(engine, _earlier_positions(self._plans)):
+            raise _NeedsDatabaseError
+        return [], 0
+
+
+def _apply_with_row_locks(present: Database, plans: Sequence[TablePlan]) -> None:
+    own = present._file.session
+    session = PinnedSession(own.runner, own.store, own.timeout_s, DriverOptions(READ_COMMITTED, math.inf))
+    with closing(Database(session, isolation_level=None)) as sql, sql._using() as engine:
+        _check_definitions(engine, plans)  # the statement needs its table
+        assert sql._driver is not None, "it has an isolation level"
+        statement = Statement(engine, f"DELETE FROM {quoted(plans[0].past.name)} WHERE 0")
+        statement.steps = _RowSteps(sql._driver.space, plans)
+        statement.has_effects = True  # so that it begins on the current version
+        try:
+            sql._driver.execute(sql, statement, ())
+        except sqlite3.Error as error:
+            if isinstance(error.__cause__, Conflict | UsageError):  # the driver has wrapped an error of the steps
+                raise error.__cause__ from None
+            raise
 
 
 def _earlier_positions(plans: Sequence[TablePlan]) -> Positions:
@@ -109,7 +184,7 @@ class _TableWriter:
         is_to_primary_key = sorted(folded(one.name) for one in key.parent_columns) == self._table.key
         return self._plan.counts[RowAction.CHANGE] > 0 and not is_to_primary_key
 
-    def write(self) -> None:
+    def write(self, *, may_ignore_checks: bool) -> None:
         plan = self._plan
         table = self._table
         facts = table.facts
@@ -118,7 +193,7 @@ class _TableWriter:
         ]
         hidden_rowid = () if facts.alias or facts.primary_key else facts.identity
         # The rows have existed under these checks. One that is NOT VALID, or reads the clock, might refuse them now.
-        are_ignored = not kept and _rules(plan.past) == _rules(table)
+        are_ignored = may_ignore_checks and not kept and _rules(plan.past) == _rules(table)
         with _checks(self._engine, are_ignored=are_ignored), table.without_application_triggers():
             self._delete(RowAction.REMOVE)
             self._delete(RowAction.CHANGE)

@@ -16,7 +16,7 @@ from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
-_CACHE: Final = re.compile(r"\bcache\s++(\d++)", re.IGNORECASE)
+_CACHE: Final = re.compile(r"\bcache\s++\d++", re.IGNORECASE)
 # The options that ids of rows can follow.
 _PLAIN: Final = re.compile(
     r"(?:\s*+(?:start(?: with)? ([1-9]\d*+)|increment(?: by)? 1\b|minvalue 1\b"
@@ -41,12 +41,6 @@ def first_id(column: ColumnDefinition) -> int:
     """Return where the ids of a rowid begin."""
     found = _PLAIN.fullmatch(column.identity_options)
     return int(found[1] or 1) if found else 1
-
-
-def cache_count(column: ColumnDefinition) -> int:
-    """Return the CACHE of an identity."""
-    found = _CACHE.search(column.identity_options)
-    return int(found[1]) if found else 1
 
 
 def set_cache_count(editor: Editor, table: TableDefinition, column: ColumnDefinition, count: int) -> None:
@@ -89,11 +83,11 @@ def alter_ids(editor: Editor, change: IdsChange) -> None:
     table = editor.find(change.table)
     if (key := rowid_column(table)) is None:
         raise sql_error("42P01", f'the key of "{table.name}" no longer has a sequence')
-    count = change.cache_count or cache_count(key)
+    count = change.cache_count or sequences.cache_size(key.identity_options)
     if change.start is not None:
         key = replace(key, identity_options=f"START WITH {change.start}")
         editor.rewrite_table(with_column(table, key))
-    if count != cache_count(key):
+    if count != sequences.cache_size(key.identity_options):
         set_cache_count(editor, table, key, count)
     if change.restarts:
         sequences.set_last_id(editor.site.run, table.name, (change.next_id or first_id(key)) - 1)

@@ -6,6 +6,7 @@ from typing import Final
 
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
+from quorate.sql.typed.schema.sequence_owners import stored_cache_count
 from quorate.sql.typed.schema.texts import columns_of
 from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns, view_text
 from quorate.sql.typed.system.layouts import system_tables
@@ -195,8 +196,11 @@ def _indexes(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
 
 
 @relation_rows("pg_sequence", "seqrelid")
-def _sequences(_snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
+def _sequences(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     if row := relation.sequence:
+        cache_count = stored_cache_count(snapshot.objects.catalog.by_name, row.name)
+        if cache_count == 1 and relation.column:
+            cache_count = sequences.cache_size(relation.column.identity_options)
         yield {
             "seqrelid": relation.oid,
             "seqtypid": PG_TYPES[row.type].oid,
@@ -204,7 +208,7 @@ def _sequences(_snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row
             "seqincrement": row.increment,
             "seqmax": row.highest,
             "seqmin": row.lowest,
-            "seqcache": sequences.cache_size(relation.column.identity_options if relation.column else ""),
+            "seqcache": cache_count,
             "seqcycle": row.cycles,
         }
 
