@@ -22,6 +22,8 @@ for _operator in _OPERATORS:
     for _form in SIGNATURES[f"{_operator}*"]:
         if _form.arguments[0] == "text":
             SIGNATURES[_operator].append(_form._replace(arguments=("citext", *_form.arguments[1:])))
+        if _form.arguments == ("text", "text"):  # a literal takes the type of the pattern
+            SIGNATURES[_operator].append(_form._replace(arguments=("citext", "citext")))
 
 for _name in ("regexp_match", "regexp_matches", "regexp_replace", "regexp_split_to_array", "regexp_split_to_table"):
     _form = SIGNATURES[_name][0]

@@ -195,3 +195,4 @@ SELECT * FROM (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a)
 SELECT * FROM (SELECT x, row_number() OVER (ORDER BY -id) AS r FROM numbered) AS q WHERE r <= 2
 WITH c AS (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) SELECT * FROM c WHERE r <= 2
 WITH c AS (SELECT nextval('s'), row_number() OVER () AS r FROM a) SELECT * FROM c WHERE r <= 2
+SELECT id FROM numbered WHERE id <= (SELECT min(id) FROM b)

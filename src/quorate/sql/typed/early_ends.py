@@ -14,6 +14,7 @@ from quorate.sqlcore import folded
 
 # PostgreSQL knows that these only grow, so it ends a partition at the first row above a bound.
 _GROWING: Final = ("row_number", "rank", "dense_rank", "count")
+_OPPOSITES: Final = {"<": ">=", "<=": ">", ">": "<=", ">=": "<", "<>": "="}
 
 
 class _Demand(Enum):
@@ -57,12 +58,18 @@ def _demands(node: object, demand: _Demand, table: nodes.CommonTable, statement:
         case nodes.Compound(_, [first, *others]) if demand is _Demand.SOME:
             certain = [first]
             optional = [others]
-        case nodes.Quantified(_, left, nodes.Subquery(query, "value")) if not node.is_membership:
+        case nodes.Quantified(_, left, nodes.Subquery(query, "value")):
             certain = [left, query]
-            demand = _Demand.SOME
-        case nodes.Subquery(query, "exists") if not _is_join(query):
+            if not node.is_membership or _names_outer_table(query):
+                demand = _Demand.SOME
+        case nodes.Subquery(query, "exists"):
             certain = [query.common, query.body]  # its order is ignored
-            demand = _Demand.ALL if _has_aggregate(query.body) else _Demand.SOME
+            if _has_aggregate(query.body):
+                demand = _Demand.ALL
+            elif not _is_join(query):
+                demand = _Demand.SOME
+        case nodes.Select(where=nodes.Constant(False)):
+            demand = _Demand.SOME
         case nodes.Subquery():
             demand = _Demand.ALL
         case nodes.Case() | nodes.Operation("and" | "or") | nodes.FunctionCall("coalesce"):
@@ -93,6 +100,11 @@ def _reads_all(query: nodes.Query) -> bool:
     return bool(query.order) or (isinstance(body, nodes.Compound) and body.operator != "union all")
 
 
+def _names_outer_table(query: nodes.Query) -> bool:
+    own = [one.alias or one.origin for one in walk(query) if isinstance(one, nodes.FromItem)]
+    return any(isinstance(one, nodes.Reference) and one.table not in ("", *own) for one in walk(query))
+
+
 def _is_join(query: nodes.Query) -> bool:
     """Return whether EXISTS compares two tables for equality, which PostgreSQL does with a hash table of all rows."""
     if isinstance(query.body, nodes.Select) and query.body.where:
@@ -103,17 +115,28 @@ def _is_join(query: nodes.Query) -> bool:
     return False
 
 
+def _without_cast(term: nodes.Term) -> nodes.Term:
+    """PostgreSQL drops a cast of a row number to its own type."""
+    return term.term if isinstance(term, nodes.Cast) and term.type.name == "int8" else term
+
+
 def _bounded_columns(condition: object) -> Iterator[nodes.Reference]:
     """Yield the column for which a condition gives an upper bound that no row changes."""
+    match condition:
+        case nodes.Operation("not", [nodes.Operation(name, operands)]) if name in _OPPOSITES:
+            condition = nodes.Operation(_OPPOSITES[name], operands)
     if isinstance(condition, nodes.Operation) and len(condition.operands) == 2:
-        left, right = condition.operands
-        for column, bound, operators in ((left, right, ("<", "<=", "=")), (right, left, (">", ">=", "="))):
-            is_fixed = not any(isinstance(one, nodes.Reference) for one in walk(bound))
+        left, right = map(_without_cast, condition.operands)
+        for column, bound, operators in ((left, right, ("<", "<=", "=", "in")), (right, left, (">", ">=", "="))):
+            is_fixed = not any(
+                isinstance(one, nodes.Reference) for one in walk(bound, lambda node: isinstance(node, nodes.Subquery))
+            )
             if isinstance(column, nodes.Reference) and condition.name in operators and is_fixed:
                 yield column
 
 
 def _growing_window(term: nodes.Term, select: nodes.Select) -> nodes.Window | None:
+    term = _without_cast(term)
     if not isinstance(term, nodes.FunctionCall) or term.window is None or folded(term.name) not in _GROWING:
         return None
     window = term.window
@@ -152,3 +175,14 @@ def refuse_bounded_window(condition: nodes.Term, select: nodes.Select, scope: Sc
                 f'a function with effects below a filter on the window function "{column.column}"',
                 "call it in the query that has the filter",
             )
+
+
+def refuse_limited_window(query: nodes.Query, select: nodes.Select, scope: Scope) -> None:
+    """Raise an error if LIMIT ends a window over rows with effects. SQLite reads one row ahead."""
+    if (
+        scope.has_window
+        and query.limit
+        and not _reads_all(query)
+        and scope.unit.facts.has([select.origin, select.where], Role.EFFECT)
+    ):
+        raise unsupported("LIMIT after a window function on rows with effects", "put LIMIT into a subquery")

@@ -71,7 +71,7 @@ def _measured(name: str, default: str, unit: str) -> KnownSetting:
 
 
 def _share(name: str, text: str) -> str:
-    if not re.fullmatch(r"\d+\.?\d*|\.\d+", text, re.ASCII) or float(text) > 1:
+    if not re.fullmatch(r"\d++\.?\d*+|\.\d++", text, re.ASCII) or float(text) > 1:
         raise _invalid(name, text)
     return repr(float(text)).removesuffix(".0")
 

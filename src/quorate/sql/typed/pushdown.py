@@ -13,6 +13,7 @@ from quorate.sql.typed.facts import Role
 from quorate.sql.typed.restrictions import restrictions_of
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
 
 
 def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Term | None, scope: Scope) -> bool:
@@ -28,15 +29,30 @@ def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Ter
         assert origin and source.item, "a subquery is an item of FROM"
         conditions = []
         for condition in restrictions_of(source.item, origin, where, scope):
-            columns = unit.facts.find(condition, Role.COLUMN)
-            used = {own.source for one in columns for own in unit.facts.mark(one).origins}
-            has_subquery = any(isinstance(one, nodes.Subquery) for one in walk(condition))
-            if used == {source} and not has_subquery and not unit.facts.has(condition, Role.VOLATILE):
+            marks = map(unit.facts.mark, unit.facts.find(condition, Role.COLUMN))
+            used = {own.source for one in marks if one.level <= scope.level for own in one.origins}
+            if used == {source} and _is_movable(condition, query, scope):
                 conditions.append(condition)
         if conditions:
             unit.subqueries[id(source.item)] = _narrowed(query, conditions, scope)
             is_changed = True
     return is_changed
+
+
+def _is_movable(condition: nodes.Term, target: nodes.Query, scope: Scope) -> bool:
+    """A subquery in a condition moves with it if it runs only once, and its tables are the same in the new place."""
+    facts = scope.unit.facts
+    common = {folded(one.name) for one in walk([scope.unit.tree, target]) if isinstance(one, nodes.CommonTable)}
+    common.update(name for outer in scope.chain() for name in outer.common)
+    for node in walk(condition):
+        match node:
+            case nodes.Quantified(right=nodes.Subquery(use="value")):  # PostgreSQL makes a join of it
+                return False
+            case nodes.Subquery() if facts.column_levels(node, scope.level):
+                return False
+            case nodes.FromItem(str(name)) if folded(name) in common:
+                return False
+    return not facts.has(condition, Role.VOLATILE)
 
 
 def _acts_on_each_row(query: nodes.Query, scope: Scope) -> bool:
@@ -76,7 +92,7 @@ def _inside(condition: nodes.Term, select: nodes.Select, scope: Scope) -> nodes.
     """Return a condition on the result of a SELECT in terms of its sources, if that means the same."""
     facts = scope.unit.facts
     copies: dict[int, object] = {}
-    for column in facts.find(condition, Role.COLUMN):
+    for column in facts.find(condition, Role.COLUMN, scope.level):
         place = facts.mark(column).origins[0].place
         assert place is not None, "a subquery has no hidden columns"
         output = scope.unit.outputs[id(select)][place]

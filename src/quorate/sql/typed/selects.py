@@ -3,6 +3,7 @@
 from contextlib import closing
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.early_ends import refuse_limited_window
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.clauses import fast_group, fast_order, merges_by_index
 from quorate.sql.typed.fast.ties import conditions_of, expression_lookups, with_own_index
@@ -131,6 +132,7 @@ class _Clauses:
             raise sql_error("42803", "aggregate functions are not allowed in GROUP BY")
         if self._own([_terms(self.group), select.having], Role.WINDOW):
             raise sql_error("42P20", "window functions are not allowed in GROUP BY or HAVING")
+        refuse_limited_window(self.query, select, self.scope)
         self.scope.refuse_sets(select.having, "HAVING")
         if self.query.locking and (self.is_grouped or self.scope.has_window or select.is_distinct or self.distinct):
             raise unsupported("FOR UPDATE with DISTINCT, GROUP BY, UNION, aggregates or window functions")

@@ -8,7 +8,7 @@ INSERT INTO person VALUES (4, 'BOB') ON CONFLICT (mail) DO UPDATE SET id = exclu
 INSERT INTO post VALUES ('CY'), ('boB')
 !INSERT INTO post VALUES ('dee')
 SELECT mail, mail = 'BOB', mail = 'BOB'::text, mail = nick, nick = mail, mail = nick::citext, mail::text = 'BOB', mail IN ('cy', 'x'), mail >= 'CY', mail || '' = 'cy' FROM person ORDER BY mail
-SELECT mail LIKE 'é%', mail NOT LIKE 'B_B', mail LIKE 'c!Y' ESCAPE '!', mail ~ '^c', mail !~ 'B', nick LIKE mail, mail LIKE nick, mail LIKE nick::citext, mail SIMILAR TO 'c%', mail ILIKE 'C%' FROM person ORDER BY id
+SELECT mail LIKE 'é%', mail NOT LIKE 'B_B', mail LIKE 'c!Y' ESCAPE '!', mail ~ '^c', mail !~ 'B', nick LIKE mail, 'cy' LIKE mail, mail LIKE nick, mail LIKE nick::citext, mail SIMILAR TO 'c%', mail ILIKE 'C%' FROM person ORDER BY id
 SELECT strpos(mail, 'B'), position('B' IN mail), strpos(mail, 'B'::text), replace(mail, 'X.', '-'), split_part(mail, 'O', 2), split_part(mail, 'O', -1), translate(mail, 'cB', '12'), upper(mail), length(mail), starts_with(mail, 'c') FROM person ORDER BY id
 SELECT regexp_match(mail, '(B)'), regexp_match(mail, '(B)', 'c'), regexp_replace(mail, 'B', '-'), regexp_replace(mail, 'B', '-', 'g'), regexp_split_to_array(mail, 'O'), substring(mail FROM 'B'), regexp_like(mail, 'B') FROM person ORDER BY id
 SELECT id FROM person WHERE names @> '{ann}' AND 'bo' = ANY (names) AND names && ARRAY['bO']::citext[] AND names = '{ANN,bo}'

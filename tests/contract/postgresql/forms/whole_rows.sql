@@ -24,10 +24,12 @@ INSERT INTO part VALUES (7, 7) RETURNING to_json(part)
 UPDATE part p SET n = 8 FROM item i WHERE p.item = 7 AND id = 2 RETURNING to_json(p), to_json(i.*)
 DELETE FROM part WHERE to_jsonb(part) @> '{"n": 8}' RETURNING row_to_json(part.*), (SELECT count(*) FROM part)
 INSERT INTO item (id) VALUES (2), (3) ON CONFLICT (id) DO UPDATE SET data = to_jsonb(excluded) WHERE item IS DISTINCT FROM excluded RETURNING id, data
-CREATE VIEW parts AS SELECT to_json(p) FROM part p
+CREATE VIEW parts AS SELECT to_json(p.*) FROM part p
+CREATE VIEW fixed AS SELECT json_agg(q) FROM (SELECT p.* FROM part p) q
 ALTER TABLE part ADD note text DEFAULT 'x'
+SELECT * FROM fixed
 ALTER TABLE part RENAME n TO amount
-SELECT * FROM parts
+SELECT * FROM parts, fixed
 SET TIME ZONE 'Asia/Kolkata'
 SELECT to_json(i), i::text FROM item i WHERE id = 1
 RESET TIME ZONE

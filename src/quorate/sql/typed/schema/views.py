@@ -9,6 +9,7 @@ from typing import Final
 import apsw
 from msgspec.structs import replace
 
+from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
@@ -28,6 +29,7 @@ from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
+from quorate.sql.typed.volatility import nodes_of_source
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
@@ -272,7 +274,28 @@ def refuse_materialized_users(editor: Editor, table: str, column: str = "") -> N
 def follow_whole_rows(editor: Editor, name: str) -> None:
     """Give the views and triggers that use whole rows the current columns of a table or view."""
     if users := editor.catalog.mentioning("pg_record", "view", "trigger"):
-        recompile(editor, [one for one in users_of(editor, name) if one in users])
+        recompile(editor, [one for one in users_of(editor, name) if one in users and _may_use_row(one, name)])
+
+
+def _listed_stars(query: str) -> list[nodes.Star]:
+    """Return the stars of a view that stand for the columns which their tables had at its creation."""
+    lists = [[term for term, _ in one.items] for one in nodes_of_source(query) if isinstance(one, nodes.Select)]
+    lists += [one.operands for one in nodes_of_source(query) if isinstance(one, nodes.Operation) and one.name == "row"]
+    return [term for terms in lists for term in terms if isinstance(term, nodes.Star)]
+
+
+def _may_use_row(entry: SchemaEntry, table: str) -> bool:
+    query = read_view(entry.sql).query
+    listed_ids = set(map(id, _listed_stars(query)))
+    aliases = set()
+    values = set()
+    for node in nodes_of_source(query):
+        match node:
+            case nodes.FromItem(str(name), alias=alias) if folded(name) == folded(table):
+                aliases.add(folded(alias or name))
+            case nodes.Reference("", name) | nodes.Star(name) if id(node) not in listed_ids:
+                values.add(folded(name))
+    return entry.kind == "trigger" or bool(aliases & values)
 
 
 def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
@@ -288,7 +311,8 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
             names = [one.name for one in _compiled(editor, old.query).columns]
             if not are_in_place([one.name for one in old.columns], names):
                 raise outdated_view(entry.name)
-        if "*" in Tokens(old.query, TYPED_SOURCE).words and _read_names(text) != _read_names(entry.sql):
+        has_star = _listed_stars(old.query) if entry.kind == "view" else "*" in Tokens(old.query, TYPED_SOURCE).words
+        if has_star and _read_names(text) != _read_names(entry.sql):
             raise unsupported(f"this change of a column that {_described(entry)} uses", "its * has other columns now")
         if text != entry.sql:
             editor.lock(entry.table)
