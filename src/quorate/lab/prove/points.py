@@ -298,7 +298,8 @@ class Points(contextlib.ExitStack):
         if current_point() or sql._refusal is not None:
             return call()
         self._check_own(sql._file.session.runner)
-        read, driver, is_joined = reading or Reading.of(text), sql._driver, _is_joined(sql)
+        read = self.tables.with_functions(reading or Reading.of(text))
+        driver, is_joined = sql._driver, _is_joined(sql)
         own = self._transactions.setdefault(sql._file, _Transaction())
         own.began_with_savepoint |= read.verb == "savepoint" and not sql.in_transaction
         level = driver and (driver.tx or driver).level

@@ -21,8 +21,9 @@ from quorate.lab.prove.shapes import TableShape
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.plain_statements import plain_statements
+from quorate.sql.typed.routines.model import FUNCTION_PREFIX
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import SQLITE, LexicalRules, Tokens
+from quorate.sqlcore import SQLITE, LexicalRules, Tokens, formats
 
 # Every statement reads this, so one whose tables are not known writes it.
 ALL_TABLES: Final = "all tables"
@@ -35,7 +36,7 @@ _LAST_ID_CALLS: Final = ("currval", "lastval", "last_insert_rowid")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
 _ENDINGS: Final = ("commit", "rollback", "abort", "release")
 # With these, a change of the schema lets later statements reach tables that they do not name.
-_REWIRING: Final = ("trigger", "view", "references", "rename", "unique", "exclude")
+_REWIRING: Final = ("trigger", "function", "view", "references", "rename", "unique", "exclude")
 
 FixtureRows: TypeAlias = Mapping[str, Sequence[Mapping[str, object]]]
 
@@ -169,6 +170,9 @@ class Tables:
             self._changed[table] |= words & self._names
         else:
             self._sources[table] |= words & self._names
+        if tokens.name(2).startswith(formats.GUARD_PREFIX):  # its trigger calls a function, which may do anything
+            self._changed[table] |= self._names
+            self._volatile.add(table)
         if _has_shared_state(tokens):
             self._volatile.add(table)
 
@@ -185,6 +189,12 @@ class Tables:
     def of(self, reading: Reading) -> set[str]:
         """Return the tables that a statement may use, also through views, triggers and cascades."""
         return self._reached(reading.words & self._names, is_write=bool(reading.target))
+
+    def with_functions(self, reading: Reading) -> Reading:
+        """Return a reading that shows nothing if the statement may call a stored function."""
+        if any(FUNCTION_PREFIX + word in self._names for word in reading.words):
+            return Reading("call", reading.words, reading.target, reading.is_locking)
+        return reading
 
     def forget(self, tables: Iterable[str] | None = None) -> None:
         """Handle a write of unknown rows in some tables; by default in all."""
