@@ -59,6 +59,8 @@ def type_of(value: Value, relations: Relations | None) -> Value:
     """Compile pg_typeof."""
     if value.type == DYNAMIC:
         raise unsupported("pg_typeof of a value without a fixed type", "use typeof()")
+    if value.type.element.name == "record":
+        raise unsupported("pg_typeof of a whole row")
     column = TypedColumn("", value.announced or value.type, collation=value.collation, is_varchar=value.is_varchar)
     oid = numbers_of_column(column, relations.enums() if relations else {}).oid
     # The argument is still computed, because it may be an aggregate or have effects.
