@@ -23,7 +23,7 @@ MOVED: Final = {
     "client.participants": "client.transaction",
     "client.ranges.indexes": "common.range_indexes",
     "deprecated.names": "kernel.old_names",
-    **_each("django", "django.older", "cursor dialect features operations options schema"),
+    **_each("django", "django.older", "cursor dialect features introspection operations options schema"),
     **_each("django.db", "django.postgresql", "client creation"),
     "django.validation": "django.postgresql.validation",
     **_each("doors.http", "server.console", "application display job_views routes run_views sql_views visitor"),
@@ -35,7 +35,9 @@ MOVED: Final = {
     "services.registry.sigterm": "services.sigterm",
     "services.workflows.isolation": "services.isolation",
     **_each("sql", "sql.tables", "commits connection engine joined_tables migration plans schema work"),
-    **_each("sql.alchemy", "sql.alchemy.older", "asynchronous concurrent dialect transactions urls"),
+    **_each(
+        "sql.alchemy", "sql.alchemy.older", "asynchronous concurrent descriptions dialect reflection transactions urls"
+    ),
     "sql.databases.btrees": "sqlcore.btrees",
     "sql.errors": "common.sql_errors",
     **_each("store", "common", "bodies caller limits reply slots subscriptions"),

@@ -193,3 +193,25 @@ def test_after_an_upgrade_the_old_dialect_reads_wide_decimals_and_refuses_durati
         with pytest.raises(exc.NotSupportedError, match=r"t\.wait .* quorate://"):
             old.execute(statement)
     assert old.execute(select(table.c.wide, table.c.wide * 3)).all() == [(DIME, 3 * DIME)]
+
+
+def test_alembic_finds_no_change_in_a_table_that_was_not_upgraded(place, old):
+    metadata = sa.MetaData()
+    kinds = [
+        sa.SmallInteger,
+        sa.BigInteger,
+        sa.Float,
+        sa.String,
+        sa.String(5),
+        sa.CHAR(2),
+        sa.JSON,
+        sa.DateTime,
+        sa.Boolean,
+    ]
+    columns = [sa.Column(f"c{number}", kind, index=number < 2) for number, kind in enumerate(kinds)]
+    parent = sa.Column("up", sa.ForeignKey("plain.id"), unique=True)
+    sa.Table("plain", metadata, sa.Column("id", sa.Integer, primary_key=True), parent, *columns).create(old)
+    old.commit()
+    with sa.create_engine("postgresql+quorate://", connect_args=place, poolclass=sa.NullPool).connect() as new:
+        only_plain = {"include_name": lambda name, kind, _: kind != "table" or name == "plain"}
+        assert compare_metadata(MigrationContext.configure(new, opts=only_plain), metadata) == []

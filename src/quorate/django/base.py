@@ -5,6 +5,7 @@ vendor, options and errors.
 """
 
 import sys
+from contextlib import suppress
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -17,6 +18,7 @@ from quorate.django.locations import database_url
 from quorate.django.older.checks import check_engines
 from quorate.django.older.cursor import OrmCursor
 from quorate.django.older.features import DatabaseFeatures
+from quorate.django.older.introspection import DatabaseIntrospection
 from quorate.django.older.operations import DatabaseOperations
 from quorate.django.older.options import keywords_of
 from quorate.django.older.schema import DatabaseSchemaEditor
@@ -30,6 +32,7 @@ _PATTERNS: Final = {"contains": "'%%' || {} || '%%'", "startswith": "{} || '%%'"
 class DatabaseWrapper(TypedWrapper, serial.DatabaseWrapper):
     """A connection that locks rows, and is read committed unless the settings name another level."""
 
+    introspection_class = DatabaseIntrospection
     data_types = column_types.TYPES
     data_types_suffix = column_types.SUFFIXES
     data_type_check_constraints = column_types.CHECKS
@@ -63,6 +66,15 @@ class DatabaseWrapper(TypedWrapper, serial.DatabaseWrapper):
         if sys._getframe(1).f_globals.get("__name__", "").startswith(_ORM):
             return "postgresql"
         return str(self.settings_dict["OPTIONS"].get("vendor", "sqlite"))
+
+    def _prepare(self, database: Any) -> None:
+        super()._prepare(database)
+        if self.vendor == "postgresql":
+            # `django.contrib.postgres` then registers adapters for the extensions in pg_type. Nothing uses them.
+            with suppress(ImportError):
+                import psycopg
+
+                database.adapters = psycopg.adapt.AdaptersMap(psycopg.adapters)
 
     def _keywords_of(self, in_url: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
         has_tls = "sslmode" in given and bool(parse_url(database_url(self.settings_dict)).options.get("authority"))

@@ -11,7 +11,7 @@ from quorate.sql.alchemy.engines import QuorateDialect
 
 BACKEND = sys.argv[1]
 # What docs/sqlalchemy.md lists as missing, by the names that the suite has for it.
-MISSING = """schemas schema_create_delete cross_schema_fk_reflection default_schema_name_switch materialized_views
+MISSING = """schemas schema_create_delete cross_schema_fk_reflection default_schema_name_switch
     two_phase_transactions time_timezone fetch_ties hstore citext range_types multirange_types"""
 
 

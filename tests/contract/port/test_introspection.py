@@ -5,12 +5,14 @@ import subprocess
 
 import asyncpg
 import pytest
+import redis
 import sqlalchemy
 from psycopg.types import TypeInfo
 from psycopg.types.enum import EnumInfo
 
 from quorate.lab.processes import program
-from tests.contract.port.nodes import connect, new_port_database
+from tests.contract.conftest import ADMIN_PASSWORD
+from tests.contract.port.nodes import connect, new_port_database, url_of
 from tests.contract.postgresql.catalog_comparison import SCHEMA
 from tests.contract.postgresql.server import new_database
 
@@ -100,3 +102,17 @@ def test_psql_lists_the_schemas_users_and_databases(urls):
     name = urls[0].rpartition("/")[2]
     starts = {line.partition("|")[0] for line in psql(urls[0], "dn", "du", "l+").splitlines()}
     assert starts >= {"public", "default", name}
+
+
+def test_the_catalog_follows_the_rights_of_the_user(node, urls):
+    name = urls[0].rpartition("/")[2]
+    other = new_port_database(node).rpartition("/")[2]
+    with redis.Redis.from_url(f"redis://admin:{ADMIN_PASSWORD}@{node.redis}") as admin:
+        admin.execute_command(*f"ACL SETUSER reports on >two +@read +@connection database={name}".split())
+    text = """SELECT has_table_privilege('orders', 'select'), has_table_privilege('orders', 'insert'),
+        ARRAY(SELECT rolname FROM pg_roles), ARRAY(SELECT datname FROM pg_database)"""
+    with connect(url_of(node, name, "reports:two")) as reader:
+        assert reader.execute(text).fetchone() == (True, False, ["reports"], [name])
+    with connect(url_of(node, name, f"admin:{ADMIN_PASSWORD}")) as owner:
+        _, may_write, users, databases = owner.execute(text).fetchone()
+    assert (may_write, "reports" in users, other in databases) == (True, True, True)

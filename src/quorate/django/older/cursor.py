@@ -4,16 +4,12 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime, tzinfo
 from itertools import count
 from operator import itemgetter
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from quorate.django.older.hstores import has_dict, with_hstores
 from quorate.sql import _frameworks, _typed, dbapi
 from quorate.sql.pgapi.placeholders import template_of, with_values
 from quorate.sqlcore import POSTGRESQL
-
-# What `django.contrib.postgres` asks the catalog. It looks only for the types hstore and citext.
-_EXTENSION_QUERY: Final = "SELECT 1 FROM pg_extension WHERE extname = %s"
-_TYPE_QUERY: Final = "SELECT oid, typarray FROM pg_type WHERE typname = %s"
 
 
 def _text_of(query: Any) -> str:
@@ -61,14 +57,9 @@ class OrmCursor(dbapi.Cursor):
 
     def execute(self, query: str, params: Any = None) -> Self:
         """Run one or several statements."""
-        connection: Any = self.connection
         query = _text_of(query)
         self._begin_unless_autocommit(query)
         self.last, self._numbers = (query, params), None
-        if query in {_EXTENSION_QUERY, _TYPE_QUERY}:
-            # If it found a type, it would register adapters as if this were a connection of psycopg.
-            is_found = query == _EXTENSION_QUERY and params[0] in connection._catalog().extensions()
-            query, params = "SELECT 1 WHERE %s", [is_found]
         if params is not None:
             query, params = template_of(query).filled(self._adapted(params))
         super().execute(query, params or ())

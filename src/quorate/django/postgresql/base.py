@@ -5,6 +5,7 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
+from quorate.django.postgresql.introspection import DirectIntrospection
 from quorate.sql.pgapi import require_psycopg
 
 require_psycopg('"ENGINE": "quorate.django.postgresql"', ImproperlyConfigured)
@@ -71,9 +72,14 @@ def _level_of(setting: Any) -> str:
     return parse_isolation(setting)
 
 
+class DatabaseIntrospection(DirectIntrospection, stock.DatabaseIntrospection):
+    """Django's own queries on pg_catalog."""
+
+
 class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):
     """A connection to a database in a cluster."""
 
+    introspection_class = DatabaseIntrospection
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
     SchemaEditorClass = DatabaseSchemaEditor

@@ -7,7 +7,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from quorate.api import connection_options
 from quorate.django import column_types, internals
 from quorate.django.handlers import joining
-from quorate.django.introspection import DatabaseIntrospection
 from quorate.django.locations import Location, locate_database
 from quorate.django.migration_lock import lock_migrations_of
 from quorate.django.postgresql.client import DatabaseClient
@@ -78,7 +77,6 @@ class TypedWrapper(ClusterWrapper):
 
     display_name = "Quorate"
     pg_version = 150_000
-    introspection_class = DatabaseIntrospection
     validation_class = DatabaseValidation
     _joining = staticmethod(joining)  # for `with_atomic_rows`
 
@@ -96,8 +94,8 @@ class TypedWrapper(ClusterWrapper):
         return False
 
     def is_usable(self) -> bool:
-        """Return whether the connection is open. It survives the loss of nodes, so this needs no request."""
-        return self.connection is not None and self._database._refusal is None
+        """Return whether the connection can run a query. It survives the loss of nodes, so this needs no request."""
+        return self.connection is not None and self._database._refusal is None and not self._database._is_aborted
 
     def check_constraints(self, table_names: object = None) -> None:
         """Check the deferred constraints now."""

@@ -5,13 +5,28 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import Any
 
-from sqlalchemy import Column, Connection, Dialect, Enum, Float, MetaData, Numeric, Sequence, Table, exc, func, select
+from sqlalchemy import (
+    Column,
+    Connection,
+    Dialect,
+    Enum,
+    Float,
+    MetaData,
+    Numeric,
+    Sequence,
+    Table,
+    exc,
+    func,
+    select,
+    types,
+)
 
 from quorate.kernel.errors import UsageError
 from quorate.sql.alchemy import internals
 from quorate.sqlcore import folded
 
 _HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
+_DECLARED_TYPES = ("INTEGER", "SMALLINT", "FLOAT", "REAL", "CHAR", "VARCHAR", "JSON")
 
 
 class TypeHints(frozenset[tuple[tuple[str, str], str]]):
@@ -47,6 +62,20 @@ def _types_in(tables: Iterable[Table], dialect: Dialect) -> Iterator[tuple[tuple
                 continue  # the application has read every digit, so the upgrade must not round
             with suppress(exc.CompileError):  # the column has no type
                 yield (folded(table.name), folded(column.name)), column.type.compile(dialect)
+
+
+def restore_declarations(table: Any, reflected: list[dict[str, Any]]) -> None:
+    """Give reflected columns the types of their models, so that Alembic finds no change.
+
+    pg_catalog says what an old column can hold. For example, every integer of SQLite has 64 bits.
+    """
+    for found in reflected:
+        column = table and table.column(found["name"])
+        if column and not column.is_typed:
+            found.pop("identity", None)
+            declared = column.stored.declared.upper().partition("(")[0]
+            if declared in _DECLARED_TYPES and column.type.name in ("int8", "float8", "text", "jsonb"):
+                found["type"] = getattr(types, declared)(*column.type.modifiers)
 
 
 def upgrade_tables(connection: Connection, metadata: MetaData, *, recompute: bool = False) -> list[str]:

@@ -11,6 +11,7 @@ from sqlalchemy.util import await_only
 from quorate.kernel.errors import UsageError
 from quorate.sql.alchemy.awaited import AwaitedConnection
 from quorate.sql.alchemy.compilers import NUMBER_TYPES
+from quorate.sql.alchemy.old_tables import restore_declarations
 from quorate.sql.alchemy.typed import TypedDialect
 from quorate.sql.pgapi import require_psycopg
 from quorate.sql.pgapi.options import session_options, url_of_parts, with_client_options
@@ -83,6 +84,20 @@ class PostgresqlDialect(TypedDialect, PGDialect_psycopg):  # type: ignore[misc] 
 
     def _set_autocommit(self, dbapi_connection: Any, *, is_on: bool) -> None:
         dbapi_connection.autocommit = is_on
+
+    def type_of_extension(self, connection: Any, name: str) -> TypeInfo | None:
+        """Return the type of an extension with the same name, if that is installed."""
+        if name not in self._call(connection.connection, lambda database: database._catalog().extensions()):
+            return None
+        return TypeInfo(name, PG_TYPES[name].oid, PG_TYPES[name].array_oid)
+
+    def get_multi_columns(self, connection: Any, *arguments: Any, **options: Any) -> Any:
+        """Reflect as for PostgreSQL, except for the tables of `sqlite+quorate://`."""
+        tables = list(super().get_multi_columns(connection, *arguments, **options))  # type: ignore[no-untyped-call]
+        catalog = self._ask(connection, lambda database: database._catalog())
+        for (_, name), columns in tables:
+            restore_declarations(catalog.describe(name), columns)
+        return tables
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
         """Run a statement."""

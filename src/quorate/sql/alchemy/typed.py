@@ -12,7 +12,6 @@ from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.compilers import NamePreparer, StatementCompiler
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_tables import TypeHints
-from quorate.sql.alchemy.reflection import CatalogReflection
 from quorate.sql.typed.syntax import unsupported
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
@@ -21,7 +20,7 @@ internals.require_overridden(internals.DialectHooks, PGDialect)
 internals.require_overridden(internals.CompilerHooks, PGCompiler)
 
 
-class TypedDialect(CatalogReflection, QuorateDialect, internals.DialectHooks):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
+class TypedDialect(QuorateDialect, internals.DialectHooks):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
     """Its `name` is "postgresql", by which Alembic, `with_variant` and other libraries choose their SQL."""
 
     supports_native_decimal = True

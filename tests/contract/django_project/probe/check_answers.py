@@ -90,7 +90,9 @@ class Answers(Migrating):
         self.create(name=models.TextField())
         index = indexes.GinIndex(fields=["name"], opclasses=["gin_trgm_ops"], name="alike")
         self.migrate(operations.TrigramExtension(), operations.AddIndexConcurrently("item", index), atomic=False)
-        self.assertEqual(connection.introspection.get_constraints(None, "shop_item")["alike"]["type"], "gin")
+        self.assertEqual(
+            connection.introspection.get_constraints(connection.cursor(), "shop_item")["alike"]["type"], "gin"
+        )
         self.assertRaisesMessage(
             DatabaseError, "ltree is not supported", self.migrate, operations.CreateExtension("ltree")
         )

@@ -8,13 +8,14 @@ from sqlalchemy import URL, exc
 from quorate.sql._frameworks import needs_transaction
 from quorate.sql.alchemy.older.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.older.engines import DbapiDialect
+from quorate.sql.alchemy.older.reflection import CatalogReflection
 from quorate.sql.alchemy.older.values import COLUMN_TYPES, QmarkCompiler, ResultContext
 from quorate.sql.alchemy.typed import TypedDialect
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import POSTGRESQL
 
 
-class ConcurrentDialect(DbapiDialect, TypedDialect):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
+class ConcurrentDialect(CatalogReflection, DbapiDialect, TypedDialect):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
     """Locks rows, and is read committed by default."""
 
     supports_statement_cache = True

@@ -56,6 +56,10 @@ class Catalog:
         found = (one.name for one in self.by_name.values() if one.kind != "index")
         return sorted(name for name in found if not name.startswith((INTERNAL, "sqlite_")) or self._is_typed(name))
 
+    def is_view(self, name: str) -> bool:
+        """Return whether one of `names` is a view, which may be materialized."""
+        return self.by_name[folded(name)].kind == "view" or folded(QUERY_PREFIX + name) in self.by_name
+
     def _is_typed(self, name: str) -> bool:
         return (entry := self.by_name[folded(name)]).root_page > 0 and read_table(entry.sql)[0].is_typed
 

@@ -1,12 +1,12 @@
-"""Describes tables from the catalog of a typed connection, in the terms of Django's backend for PostgreSQL."""
+"""The introspection of `quorate.django`. It needs no psycopg, and gives types by their names."""
 
 from collections import namedtuple
 from typing import Any, Final
 
 from django.db import ProgrammingError
 from django.db.backends.base import introspection as base
-from django.db.backends.utils import strip_quotes
 
+from quorate.django.postgresql.introspection import DirectIntrospection
 from quorate.sql import _typed
 
 _Field: Any = namedtuple("_Field", [*base.FieldInfo._fields, "is_autofield", "comment"])  # type: ignore[misc]  # noqa: PYI024
@@ -32,20 +32,10 @@ _FIELDS: Final = {
 _PLAIN: Final = {"primary_key": False, "foreign_key": None, "check": False, "definition": None, "options": None}
 
 
-class DatabaseIntrospection(base.BaseDatabaseIntrospection):
+class DatabaseIntrospection(DirectIntrospection):
     """See the module."""
 
     data_types_reverse = _FIELDS
-
-    def _catalog(self) -> _typed.Catalog:
-        self.connection.ensure_connection()
-        with self.connection.wrap_database_errors:
-            catalog: _typed.Catalog = self.connection._database._catalog()
-        return catalog
-
-    def describe(self, name: str) -> _typed.TableDefinition | None:
-        """Return a table or view, if it exists."""
-        return self._catalog().describe(strip_quotes(name))
 
     def _table(self, name: str) -> _typed.TableDefinition:
         return self.describe(name) or _typed.TableDefinition(name)
@@ -55,17 +45,11 @@ class DatabaseIntrospection(base.BaseDatabaseIntrospection):
         name: str = self.data_types_reverse[data_type]
         return name.replace("Integer", "Auto") if description.is_autofield else name
 
-    def table_names(self, cursor: Any = None, include_views: bool = False) -> list[str]:  # noqa: FBT001, FBT002
-        """Return the names without reading each definition, because `migrate` asks after each step."""
-        catalog = self._catalog()
-        views = {one.name for one in catalog.entries if one.kind == "view"}
-        return [name for name in catalog.names() if include_views or name not in views]
-
     def get_table_list(self, cursor: Any) -> list[Any]:
         """Return the tables and views."""
         catalog = self._catalog()
         tables = filter(None, map(catalog.describe, catalog.names()))
-        return [_Table(one.name, "v" if one.kind == "view" else "t", one.comment or None) for one in tables]
+        return [_Table(one.name, "v" if catalog.is_view(one.name) else "t", one.comment or None) for one in tables]
 
     def get_table_description(self, cursor: Any, table_name: str) -> list[Any]:
         """Return the columns."""

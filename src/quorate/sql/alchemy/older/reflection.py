@@ -1,4 +1,4 @@
-"""Answers SQLAlchemy's questions about the schema from the catalog of a typed connection, instead of pg_catalog."""
+"""The reflection of `quorate://`. Unlike pg_catalog, it gives expressions as they were written."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -7,7 +7,7 @@ from sqlalchemy import exc
 from sqlalchemy.engine import ObjectKind, ObjectScope
 from sqlalchemy.engine.reflection import cache
 
-from quorate.sql.alchemy import descriptions
+from quorate.sql.alchemy.older import descriptions
 from quorate.sql.typed.connection_functions import table_of_ids
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.model import TableDefinition
@@ -25,11 +25,16 @@ class _Contents(NamedTuple):
         names = {name for (name,) in rows}
         return cls(database._catalog(), names)
 
+    def _kind_of(self, name: str) -> ObjectKind:
+        if self.catalog.by_name[folded(name)].kind == "view":
+            return ObjectKind.VIEW
+        return ObjectKind.MATERIALIZED_VIEW if self.catalog.is_view(name) else ObjectKind.TABLE
+
     def names(self, kind: ObjectKind, scope: ObjectScope) -> list[str]:
         return [
             name
             for name in self.catalog.names()
-            if ObjectKind[self.catalog.by_name[folded(name)].kind.upper()] in kind
+            if self._kind_of(name) in kind
             and (ObjectScope.TEMPORARY if name in self.temporary_names else ObjectScope.DEFAULT) in scope
         ]
 
@@ -103,9 +108,9 @@ class CatalogReflection:
     def get_view_definition(self, connection: Any, view_name: str, schema: str | None = None, **_: Any) -> str:
         """Return the query of a view."""
         view = _contents(self, connection, schema).catalog.describe(view_name)
-        if view is None or view.kind != "view":
+        if view is None or not (view.query or view.materialized_query):
             raise exc.NoSuchTableError(f"{schema}.{view_name}" if schema else view_name)
-        return view.query
+        return view.query or view.materialized_query
 
     @cache
     def get_sequence_names(self, connection: Any, schema: str | None = None, **_: Any) -> list[str]:
