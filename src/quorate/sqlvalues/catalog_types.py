@@ -43,6 +43,7 @@ add_casts("oid", "int8", "assignment")
 add_casts("oid", "int4", "assignment", lambda oid: (oid + 2**31) % 2**32 - 2**31)
 add_casts("unknown char", "name", "implicit")
 add_casts("name char", "text", "implicit")
+add_casts("bpchar", "name", "implicit", lambda text: text.rstrip(" "))
 add_casts("bpchar", "char", "implicit", lambda text: text[:1])
 for _name in VECTOR_TYPES:
     FORMS[_name] = ValueForm(lambda text: dumped(list(map(int, text.split()))), _show_vector, _show_vector)

@@ -54,6 +54,7 @@ CREATE INDEX by_email ON customer (lower(email), born DESC NULLS LAST) WHERE is_
 CREATE INDEX by_prefix ON customer (email varchar_pattern_ops) WITH (fillfactor = 70);
 CREATE INDEX by_words ON customer USING gin (to_tsvector('english', "Full Name"));
 CREATE INDEX by_letters ON customer USING gin ("Full Name" gin_trgm_ops);
+CREATE INDEX by_day ON customer (((seen AT TIME ZONE 'UTC')::date), trim(email), extract(year FROM born));
 CREATE INDEX by_tags ON customer USING gin (tags);
 CREATE INDEX by_kind ON customer ((data ->> 'kind'), (id + 1), "user" COLLATE "C");
 CREATE UNIQUE INDEX by_time ON orders (made DESC, id) INCLUDE (price);

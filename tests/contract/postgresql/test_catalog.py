@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.sql.typed.type_oids import OidKind, assigned_oids
 from tests.contract.postgresql.catalog_comparison import FILTERS, SCHEMA, different_rows
 from tests.contract.postgresql.outcomes import differences, empty_pair, outcome
 
@@ -23,7 +24,7 @@ SCRIPTS = {
         SELECT relname FROM pg_class WHERE oid = ANY('{orders,bare}'::regclass[]) OR oid = 'ticket'::regclass ORDER BY 1
         SELECT pg_size_pretty(n) FROM unnest('{0,10239,10240,-20000,10485247,10485248,123456789012}'::int8[]) n""",
     "vectors": """
-        SELECT indkey, indkey[0], indkey[2], indkey[0:0], (indkey::int2[])[1], indkey::text FROM pg_index WHERE indexrelid = 'once'::regclass
+        SELECT indkey, indkey[0], indkey[2], indkey[0:0], indkey[:0], indkey[1:], (indkey::int2[])[1], indkey::text FROM pg_index WHERE indexrelid = 'once'::regclass
         SELECT array_lower(indkey, 1), array_upper(indkey, 1), array_position(indkey, 3::int2), 2 = ANY(indkey) FROM pg_index WHERE indexrelid = 'once'::regclass
         SELECT unnest(indkey), generate_subscripts(indkey, 1), unnest(indoption) FROM pg_index WHERE indexrelid = 'by_time'::regclass
         SELECT k.* FROM pg_index, unnest(indkey, indoption) WITH ORDINALITY k WHERE indexrelid = 'by_time'::regclass
@@ -48,7 +49,7 @@ SCRIPTS = {
     "changes": """
         BEGIN
         CREATE TABLE listed AS SELECT oid, relname, relkind FROM pg_class WHERE relname = 'orders'
-        ALTER TABLE orders RENAME TO purchases
+        ALTER TABLE orders RENAME TO purchases; CREATE TABLE orders (n int PRIMARY KEY)
         SELECT listed.relname, c.relname FROM listed JOIN pg_class c ON c.oid = listed.oid
         CREATE TABLE counted (n int); INSERT INTO counted SELECT 2 * attnum FROM pg_attribute WHERE attrelid = 'purchases'::regclass AND attnum > 0
         ANALYZE counted
@@ -93,3 +94,32 @@ def test_statements_give_the_answers_of_postgresql(pair, name):
 )
 def test_what_cannot_be_true_is_refused(pair, text, code):
     assert outcome(pair[0], text) == f"error {code}"
+
+
+def test_names_with_the_same_hash_get_different_oids():
+    names = ["plumless", "buckeroo"]
+    assert len({assigned_oids(OidKind.ENUM, [name])[name] for name in names}) == 1
+    oids = assigned_oids(OidKind.ENUM, names)
+    assert len(set(oids.values())) == 2
+    assert oids == assigned_oids(OidKind.ENUM, reversed(names))
+
+
+def test_a_query_for_one_table_describes_no_other(pair):
+    sql = pair[0]
+    sql.execute("BEGIN; CREATE TABLE lone (n int DEFAULT 1)")
+    query = """SELECT DISTINCT c.oid FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
+        JOIN pg_type t ON t.oid = atttypid JOIN pg_class c ON c.oid = attrelid WHERE relname = 'lone'"""
+    [(oid,)] = sql.execute(query)
+    described = {relation for _, relation in sql._typed.driver.companion._system._of_relations}
+    sql.execute("ROLLBACK")
+    assert described == {oid}
+
+
+def test_a_temporary_table_has_its_own_schema(pair):
+    script = """
+        CREATE TEMP TABLE draft (n int)
+        SELECT relpersistence, relnamespace = pg_my_temp_schema() FROM pg_class WHERE oid = 'draft'::regclass
+        SELECT table_type, to_regclass('public.draft') FROM information_schema.tables WHERE table_name = 'draft'
+        DO $$ BEGIN IF to_regclass('draft') IS NOT NULL THEN DROP TABLE draft; END IF; IF EXISTS (SELECT 1 FROM pg_tables WHERE tablename = 'draft') THEN RAISE 'kept'; END IF; END $$
+        SELECT to_regclass('draft')"""
+    assert differences(pair, script) == []

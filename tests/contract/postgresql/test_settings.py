@@ -30,6 +30,7 @@ def test_own_settings_follow_transactions(pair):
         SELECT set_config('shop.clerk', 'Cy', true), current_setting('shop.clerk')
         SHOW shop.clerk
         !SET shop.clerk = 'Di'; SELECT 1 / 0
+        !SELECT 1 / (length(set_config('shop.clerk', 'Ed', false)) - 2)
         BEGIN; RESET ALL; ROLLBACK
         SHOW shop.clerk
         RESET ALL

@@ -358,6 +358,8 @@ class ConnectionFunctions:
         # A query of pg_catalog may ask for each column.
         catalog = self._system.objects.catalog if self._is_system_current else self._catalog()
         table = catalog.describe(Reader(table_name).table_name())
+        if table is None and self._is_system_current and self._system.call("maybe_alias", "regclass", table_name):
+            return None
         if table is None or (column := table.column(column_name)) is None:
             raise sql_error("42703", f'column "{column_name}" of relation {table_name} does not exist')
         if own := sequence_of(column):

@@ -209,7 +209,12 @@ class TypedDriver:
         statements = self._statements_of(sql)
         try:
             if len(statements) == 1:
-                return self._execute_one(statements[0], parameters)
+                settings = self.driver.settings
+                try:
+                    return self._execute_one(statements[0], parameters)
+                except Exception:
+                    self.driver.settings = settings
+                    raise
             if parameters:
                 raise sql_error("42601", "You can only execute one statement at a time with parameters.")
             if self.driver.is_running:  # a function of the application can only run queries

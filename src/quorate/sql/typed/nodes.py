@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from quorate.sqlvalues import SqlType
+
+ARRAY_START: Final = "start of the array"
+"""The name of the term for a lower bound that a slice has left out."""
 
 
 @dataclass(slots=True)

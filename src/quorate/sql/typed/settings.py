@@ -180,7 +180,10 @@ class SessionSettings:
         self._is_used = True
         if driver.tx is None:
             self.of_script.pop(name, None)
-            (self.of_script if is_local else driver.settings)[name] = value
+            if is_local:
+                self.of_script[name] = value
+            else:  # in a new dict, so that the old one can be put back if the statement fails
+                driver.settings = driver.settings | {name: value}
         elif name == "transaction_isolation":
             level = _level_of(value or READ_COMMITTED)
             if driver.tx.has_snapshot and level != driver.tx.level:

@@ -37,7 +37,9 @@ def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:
     name, relations = str(item.origin), scope.unit.relations
     key = folded(name if item.schema in ("", "main", "temp") else f"{item.schema}.{name}")
     if relations is None or (relation := relations.relation(key)) is None:
-        if key.startswith(("pg_", "information_schema.")):
+        if key.endswith("_seq"):
+            raise sql_error("42P01", f'relation "{name}" does not exist; to read a sequence, query pg_sequences')
+        if key.startswith(("pg_", "information_schema.")) and item.schema != "main":
             if key.removeprefix("pg_catalog.") in system_tables():
                 raise sql_error("42501", f"{key} can only be read; change the schema with ALTER")
             raise unsupported(f"the table {key} of PostgreSQL's catalog")

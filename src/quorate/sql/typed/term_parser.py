@@ -8,7 +8,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.bit_strings import cast_to_bits, number_and_length
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
-from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, VECTOR_TYPES, SqlType, sql_error
+from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, VECTOR_TYPES, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")
@@ -207,7 +207,10 @@ class TermParser(Reader, ABC):
             return FunctionCall("timezone", [self.expression(_COLLATE), left])
         bounds, is_slice = list[Term](), False
         while not bounds or self.take("["):
-            bounds += [Constant(1), Constant(1) if self.word == ":" else self.expression()]
+            bounds += [
+                Constant(1),
+                nodes.Cast(Constant(1), INT4, nodes.ARRAY_START) if self.word == ":" else self.expression(),
+            ]
             if self.word.startswith(":"):
                 self.take_colon()
                 bounds[-2:] = [bounds[-1], Constant(2**31 - 1) if self.word == "]" else self.expression()]

@@ -175,7 +175,7 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         value = _array(inner.operands, scope, target)
     else:
         value = scope.value(inner)
-    if target.is_array and begins_at_zero(value):
+    if (target.is_array or value.type.is_array) and begins_at_zero(value):
         return vector_as_array(value, target)
     inner_name = value.name if _has_own_name(inner) else ""
     type_name = "varchar" if term.is_varchar else target.element.name

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader
-from quorate.sql.typed.system.database_rows import CODEC_OIDS
 from quorate.sql.typed.system.objects import PUBLIC, TEMPORARY
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sql.typed.system.type_names import modifiers_of, type_text
@@ -17,7 +16,6 @@ from quorate.sqlvalues import FORMS, SqlType, alias_form, dumped, mapped, quote_
 
 _PART: Final = r'\s*+(?:"((?:[^"]|"")++)"|([^\s."][^\s.]*+))\s*+'
 _SEARCHED: Final = (TEMPORARY, PUBLIC, "pg_catalog")
-_CODEC_NAMES: Final = {oid: name for name, oid in CODEC_OIDS.items()}
 
 
 def _name_parts(text: str) -> list[str]:
@@ -76,14 +74,6 @@ def _name_in(table: str, column: str, snapshot: CatalogSnapshot, oid: int) -> st
     return quote_ident(row[column]) if row else None
 
 
-def _function_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
-    return CODEC_OIDS.get(_name_parts(text)[-1]) or _oid_in("pg_proc", "proname", snapshot, text)
-
-
-def _function_name(snapshot: CatalogSnapshot, oid: int) -> str | None:
-    return _CODEC_NAMES.get(oid) or _name_in("pg_proc", "proname", snapshot, oid)
-
-
 def _signature_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
     name, _, arguments = text.strip().removesuffix(")").partition("(")
     types = dumped([_type_oid(snapshot, one) for one in arguments.split(",") if one.strip()])
@@ -109,7 +99,9 @@ class _AliasType(NamedTuple):
 _TYPES: Final = {
     "regclass": _AliasType("relation", "42P01", _relation_oid, _relation_name),
     "regtype": _AliasType("type", "42704", _type_oid, _type_name),
-    "regproc": _AliasType("function", "42883", _function_oid, _function_name),
+    "regproc": _AliasType(
+        "function", "42883", partial(_oid_in, "pg_proc", "proname"), partial(_name_in, "pg_proc", "proname")
+    ),
     "regprocedure": _AliasType("function", "42883", _signature_oid, _signature_name),
     "regnamespace": _AliasType(
         "schema", "3F000", partial(_oid_in, "pg_namespace", "nspname"), partial(_name_in, "pg_namespace", "nspname")

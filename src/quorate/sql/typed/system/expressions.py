@@ -46,6 +46,7 @@ _RANGES: Final = {
     "tsrange": "timestamp",
     "tstzrange": "timestamptz",
 }
+_SIDES: Final = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 _CLOCKS: Final = ("current_timestamp", "localtimestamp", "current_date", "current_time", "localtime")
 
 
@@ -82,7 +83,7 @@ def expression_text(
         unit = Unit(relations, compile_term, compile_query, is_stored=True)
         with in_zone(""):
             scope = Scope(unit, None, [Source.of(one, name, name) for name, one in tables.items()])
-            printer = _Printer(scope, relations.enums(), is_pretty=is_pretty)
+            printer = _Printer(scope, relations.enums(), Reader(source).words, is_pretty=is_pretty)
             piece = printer.piece(term)
         return printer.converted(piece, target).text if piece.type == UNKNOWN.name else piece.text
     except sqlite3.Error:
@@ -125,7 +126,11 @@ def _compared_types(*pieces: _Piece) -> tuple[str, str]:
 
 
 class _Printer:
-    def __init__(self, scope: Scope, enums: Mapping[str, tuple[str, ...]], *, is_pretty: bool) -> None:
+    def __init__(
+        self, scope: Scope, enums: Mapping[str, tuple[str, ...]], words: list[str], *, is_pretty: bool
+    ) -> None:
+        # Those of the source. They tell whether a call was written with keywords, which the tree does not.
+        self._words = words
         self._scope = scope
         self._enums = {labels: name for name, labels in enums.items() if labels}
         self._is_pretty = is_pretty
@@ -237,6 +242,13 @@ class _Printer:
         if " " in name:
             raise unsupported("printing this call")
         texts = [one.text for one in self._arguments(term, term.arguments)]
+        if name == "timezone" and name not in self._words:
+            zone, moment = map(self._operand, self._arguments(term, term.arguments))
+            return _Piece(f"({moment} AT TIME ZONE {zone})", self._type(term))
+        if name in _SIDES and name not in self._words:
+            trimmed = self.piece(term.arguments[0])
+            text = texts[0] if trimmed.type == UNKNOWN.name else trimmed.text
+            return _Piece(f"TRIM({' '.join([_SIDES[name], *texts[1:]])} FROM {text})", self._type(term))
         match term.arguments:
             case [nodes.Constant(str(first)) | nodes.Cast(nodes.Constant(str(first))), *others]:
                 if name in ("nextval", "currval"):

@@ -145,9 +145,10 @@ class SchemaObjects:
             self._add_table(table, TEMPORARY if table.name in temporary else PUBLIC, run)
         self._add_sequences()
         keyed: dict[str, PgRelation] = {}
-        for relation in self.own:
+        # A new table with the former name of another has a key with the same name. The older table keeps its OID.
+        for relation in sorted(self.own, key=lambda one: _lasting_key(one) == f"key {one.name}_pkey"):
             key = _lasting_key(relation)
-            while key in keyed:  # SQLite lets the constraints of two tables have the same name
+            while key in keyed:
                 key += "+"
             keyed[key] = relation
         for key, oid in assigned_oids(OidKind.RELATION, keyed).items():

@@ -11,6 +11,7 @@ from quorate.sql.typed.routines.model import ROW_EVENTS, FunctionDefinition, Tri
 from quorate.sql.typed.routines.sources import trigger_source
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.syntax import literal
+from quorate.sql.typed.system.database_rows import CODEC_OIDS
 from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, PgRelation, Row
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function, database_rows, relation_rows
@@ -49,21 +50,20 @@ def _built_in_functions() -> list[Row]:
         for name in filter(str.isidentifier, SIGNATURES)
         for one in SIGNATURES[name]
     }
-    rows = []
+    common = {"pronamespace": NAMESPACES["pg_catalog"], "prolang": _LANGUAGES["internal"]}
+    rows: list[Row] = [{"oid": oid, "proname": name, "proargtypes": "[]", **common} for name, oid in CODEC_OIDS.items()]
     for key, oid in assigned_oids(OidKind.BUILT_IN, forms).items():
         name, form = forms[key]
         row = {
             "oid": oid,
             "proname": name,
-            "pronamespace": NAMESPACES["pg_catalog"],
-            "prolang": _LANGUAGES["internal"],
             "prokind": "a" if form.role == "aggregate" else "f",
             "proretset": form.role == "set",
             "pronargs": len(form.arguments),
             "prorettype": _declared_oid(form.result),
             "proargtypes": dumped(list(map(_declared_oid, form.arguments))),
         }
-        rows.append(row)
+        rows.append(row | common)
     return rows
 
 

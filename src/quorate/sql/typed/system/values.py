@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorate.sql.typed.nodes import ARRAY_START
 from quorate.sql.typed.operands import Value, coerced
 from quorate.sql.typed.relations import Relations, TypedColumn
 from quorate.sql.typed.syntax import unsupported
@@ -33,7 +34,7 @@ def _from_one(value: Value) -> Value:
 
 
 def vector_as_array(vector: Value, target: SqlType) -> Value:
-    """Compile the cast of a vector to an array."""
+    """Compile the cast of a vector to an array, or any cast of that array."""
     if target.element.name not in _ELEMENTS:
         raise unsupported(f"a cast from a vector to {target}", "use unnest()")
     return coerced(_from_one(vector), target, "explicit")._replace(type=SqlType(target.name, _FROM_ZERO))
@@ -44,6 +45,8 @@ def vector_call(name: str, arguments: Sequence[Value], applied: Callable[[str, S
     first, *others = map(_from_one, arguments)
     if name in _TAKING_PLACES:
         places = [Value(f"({coerced(one, INT4, 'assignment').sql} + 1)", INT4) for one in others]
+        if others and others[0].name == ARRAY_START:
+            places[0] = others[0]
         return applied(name, [first, *places])
     result = applied(name, [first, *others])
     if name in _GIVING_PLACES and len(others) == 1:
