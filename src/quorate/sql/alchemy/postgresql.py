@@ -85,12 +85,6 @@ class PostgresqlDialect(TypedDialect, PGDialect_psycopg):  # type: ignore[misc] 
     def _set_autocommit(self, dbapi_connection: Any, *, is_on: bool) -> None:
         dbapi_connection.autocommit = is_on
 
-    def type_of_extension(self, connection: Any, name: str) -> TypeInfo | None:
-        """Return the type of an extension with the same name, if that is installed."""
-        if name not in self._call(connection.connection, lambda database: database._catalog().extensions()):
-            return None
-        return TypeInfo(name, PG_TYPES[name].oid, PG_TYPES[name].array_oid)
-
     def get_multi_columns(self, connection: Any, *arguments: Any, **options: Any) -> Any:
         """Reflect as for PostgreSQL, except for the tables of `sqlite+quorate://`."""
         tables = list(super().get_multi_columns(connection, *arguments, **options))  # type: ignore[no-untyped-call]
