@@ -9,7 +9,11 @@ from tests.contract.postgresql.server import new_database
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    cluster = RealCluster(tmp_path_factory.mktemp("port"), 1, extra="[limits]\npostgresql_process_count_max = 1")
+    cluster = RealCluster(
+        tmp_path_factory.mktemp("port"),
+        1,
+        extra="[limits]\npostgresql_process_count_max = 1\n[keyspaces.shop]\nplacement.by = 'range'\nreplication.replicas = 1",
+    )
     try:
         yield start_with_ports(cluster).nodes[1]
     finally:

@@ -13,6 +13,8 @@ import psycopg
 import psycopg2.extras
 import pytest
 
+import quorate.sql
+import quorate.sync
 from tests.contract.port.nodes import connect, state_of, url_of
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -98,6 +100,18 @@ def test_a_result_names_the_tables_of_its_columns(url):
         result = connection.execute(SCHEMA).execute("SELECT d AS x, d + 1 FROM t AS y ORDER BY s").pgresult
         (oid,) = connection.execute("SELECT 't'::regclass::oid").fetchone()
     assert [(result.ftable(at), result.ftablecol(at)) for at in (0, 1)] == [(oid, 3), (0, 0)]
+
+
+def test_databases_in_ranges_and_those_without_types_are_served(node):
+    with quorate.sync.connect(f"quorate://{node.redis}") as db:
+        with contextlib.closing(quorate.sql.open(db.ranges("shop"), "old")) as old:
+            old.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 2.5)")
+        with connect(url_of(node), dbname="shop/old") as connection:
+            with connection.transaction(), connection.cursor().copy("COPY t FROM STDIN") as copy:
+                copy.write_row([2, "x"])
+            connection.execute("UPDATE t SET id = 3 WHERE id = 2; CALL quorate.put('old', '1')")
+            assert connection.execute(ALL, binary=True).fetchall() == [(1, "2.5"), (3, "x")]
+        assert db.queue("old").counts().ready == 1
 
 
 PROJECT = """

@@ -54,10 +54,10 @@ def test_processes_cancel_for_each_other_are_replaced_and_end_with_the_node(make
     cluster.wait(lambda: not any(map(is_running, pids)), "end of the processes")
 
 
-def test_a_transaction_with_a_job_survives_the_leader_and_a_commit_without_an_answer_says_so(make_cluster):
+def test_a_transaction_with_a_job_survives_the_leader(make_cluster):
     cluster = start_with_ports(make_cluster())
     leader = cluster.wait_for_leader()
-    node, other = (one for one in cluster.nodes.values() if one is not leader)
+    node = next(one for one in cluster.nodes.values() if one is not leader)
     with connect(url_of(node)) as connection:
         connection.execute("CREATE TABLE t (a int PRIMARY KEY)")
         connection.execute("BEGIN; CALL quorate.put('mail', '1'); ROLLBACK")
@@ -70,9 +70,14 @@ def test_a_transaction_with_a_job_survives_the_leader_and_a_commit_without_an_an
         assert connection.execute("SELECT sum(a) FROM t").fetchone() == (3,)
         with quorate.sync.connect(cluster.url) as db:
             assert [job.payload for job in db.queue("mail").jobs("ready").jobs] == [{"to": 1}]
-        connection.execute("BEGIN; INSERT INTO t VALUES (3)")
-        for one in (node, other):
-            one.tell(signal.SIGSTOP)
+
+
+@pytest.mark.soak
+def test_a_commit_without_an_answer_says_so(make_cluster):
+    node = start_with_ports(make_cluster(1)).nodes[1]
+    with connect(url_of(node)) as connection:
+        connection.execute("CREATE TABLE t (a int PRIMARY KEY)").execute("BEGIN; INSERT INTO t VALUES (3)")
+        node.tell(signal.SIGSTOP)
         assert state_of(connection, "COMMIT") == "08007"
         assert connection.info.transaction_status.name == "IDLE"
 

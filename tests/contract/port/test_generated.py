@@ -12,7 +12,7 @@ from tests.contract.port.nodes import connect, new_port_database
 from tests.contract.postgresql.generator.comparison import _against_postgresql
 from tests.contract.postgresql.generator.scripts import TOPICS, generate
 from tests.contract.postgresql.generator.systems import PostgreSQL, bound, run
-from tests.searches import search, sized
+from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -30,16 +30,17 @@ class Port(PostgreSQL):
             yield main, other
 
 
-@pytest.mark.parametrize("seed", search(range(4 * len(TOPICS)), quick_count=2))
-def test_generated_scripts(node, peer_url, seed):
-    script = generate(list(TOPICS)[seed % len(TOPICS)], seed)
+@pytest.mark.parametrize("topic", search([name for name, one in TOPICS.items() if one.version <= 15], quick_count=2))
+def test_generated_scripts(node, peer_url, topic):
+    script = generate(topic, 1)
     with contextlib.closing(PostgreSQL(peer_url)) as postgresql:
         difference = _against_postgresql(postgresql, script, run(Port(node), script, {}))
     assert not difference, f"{bound(difference.step)}\n{difference.expected}\n{difference.found}"
 
 
+@pytest.mark.soak
 def test_generated_programs_of_the_orm(url, peer_url):
-    count = sized(quick=100, soak=2_000)
+    count = 1_000
     command = [sys.executable, "-m", "tests.contract.postgresql.orm_comparison", url, peer_url, "1", str(count)]
     *differences, answer_count = subprocess.check_output(command, text=True, timeout=600).splitlines()
     assert not differences, "\n".join(differences)

@@ -2,6 +2,7 @@
 
 import resource
 import shutil
+import sys
 import tempfile
 import threading
 from contextlib import suppress
@@ -17,6 +18,7 @@ _SPARE_THREAD_COUNT: Final = 4
 def prepare_process() -> None:
     """Give threads room for deep statements. If the machine has no memory left, Linux ends this process first."""
     threading.stack_size(_STACK_BYTES)
+    sys.dont_write_bytecode = True  # Python would keep a file that the limit has cut short
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 
