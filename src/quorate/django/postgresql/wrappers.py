@@ -95,7 +95,9 @@ class TypedWrapper(ClusterWrapper):
 
     def is_usable(self) -> bool:
         """Return whether the connection can run a query. It survives the loss of nodes, so this needs no request."""
-        return self.connection is not None and self._database._refusal is None and not self._database._is_aborted
+        if self.connection is None or self._database._refusal is not None:
+            return False
+        return not (self._database._is_strict and self._database._is_aborted)
 
     def check_constraints(self, table_names: object = None) -> None:
         """Check the deferred constraints now."""
