@@ -67,6 +67,8 @@ CREATE FUNCTION named(id int) RETURNS text LANGUAGE sql STABLE AS 'SELECT name F
 CREATE FUNCTION fact(k int) RETURNS bigint AS $$ BEGIN IF k < 2 THEN RETURN 1; END IF; RETURN k * fact(k - 1); END $$ LANGUAGE 'plpgsql'
 SELECT gross(price), public.gross(100.25, '1'), named(id + 1), fact(20) FROM item WHERE fact(id) > 0 ORDER BY named(id) DESC
 SELECT * FROM named(1)
+CREATE FUNCTION early() RETURNS bool LANGUAGE plpgsql AS 'BEGIN FOR i IN 1..2 LOOP RETURN FOUND; END LOOP; END'
+SELECT early()
 !SELECT fact(NULL)
 !SELECT fact(1.5)
 !SELECT tell()
@@ -167,6 +169,7 @@ WITH gone AS (SELECT 20 AS id) DELETE FROM item USING gone WHERE gone.id = item.
 SELECT * FROM part
 TRUNCATE item RESTART IDENTITY CASCADE
 INSERT INTO item DEFAULT VALUES
+?DELETE FROM item RETURNING (SELECT count(*) FROM item)
 ?INSERT OR REPLACE INTO item (id) VALUES (1)
 
 -- triggers that change and skip rows
@@ -307,3 +310,11 @@ CREATE CONSTRAINT TRIGGER "T" AFTER UPDATE OF n OR DELETE ON item DEFERRABLE FOR
 COMMENT ON TRIGGER "T" ON item IS 'a hash'
 SELECT tgname, tgrelid::regclass::text, tgenabled, tgtype, obj_description(oid), pg_get_triggerdef(oid) FROM pg_trigger
 SELECT proname, prosrc, provolatile FROM pg_proc WHERE oid IN (SELECT tgfoid FROM pg_trigger)
+
+-- a history with a context
+CREATE FUNCTION context() RETURNS log.id%TYPE LANGUAGE sql AS $$ INSERT INTO log (what) VALUES ('context') RETURNING id $$
+CREATE FUNCTION record_all() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN WITH c AS (SELECT context() AS value)
+  INSERT INTO log (what) SELECT concat(added.n, ' in ', c.value) FROM (SELECT added.* FROM added) AS added, c; RETURN NULL; END $$
+CREATE TRIGGER t AFTER INSERT ON item REFERENCING NEW TABLE added EXECUTE FUNCTION record_all()
+INSERT INTO item (n) VALUES (4), (5)
+SELECT * FROM log ORDER BY id

@@ -82,13 +82,13 @@ def _logged(scope):
 
 def do_block(scope):
     def write(inner):
-        form = inner.dice.choice([changes.change_of_reference, _update])
+        form = inner.dice.choice([changes.change_of_reference, plain_update])
         return form(inner, inner.dice.choice(inner.tables))
 
     return words("DO", _block(scope, [], lambda inner: inner.dice.choice([write, _logged])(inner), _logged))
 
 
-def _update(scope, table):
+def plain_update(scope, table):
     rows = scope.seeing(scope.own + columns_of(table))
     name = scope.dice.choice(list(table.columns)[3:])
     found = condition(rows)

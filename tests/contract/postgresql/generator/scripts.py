@@ -211,9 +211,11 @@ def _block(scope):
 
 
 def _triggered(scope):
-    """Generate few subqueries, which are mostly refused in RETURNING and ON CONFLICT beside triggers."""
+    """Generate no subqueries in RETURNING and ON CONFLICT, which are mostly refused beside triggers."""
     dice = scope.dice
-    steps = [Step(changes.change(replace(scope, query_depth=dice.choice([0, 0, 0, 1])))) for _ in dice.times(1, 2)]
+    steps = [Step(changes.change(replace(scope, query_depth=0))) for _ in dice.times(1, 2)]
+    if dice.chance(0.3):
+        steps.append(Step(changes.change(scope, routines.plain_update)))
     steps = [*_with_savepoint(dice, steps), *_contents(scope), _LOG]
     if dice.chance(0.2):
         steps.insert(0, Step(definitions.copy_table(scope, scope.tables[0]), Role.TEXT))

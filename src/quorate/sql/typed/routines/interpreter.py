@@ -4,6 +4,7 @@ import sqlite3
 from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
+from copy import copy
 from typing import Any, Final
 
 import apsw
@@ -75,7 +76,7 @@ class Interpreter:
                 return self._body(self._chosen(one))
             case program.Jump(kind, value):
                 if value is not None:
-                    self._result = self._value(value)
+                    self._result = copy(self._value(value))  # the end of a loop still changes FOUND
                 return kind
             case program.Block():
                 return self._block(one)
