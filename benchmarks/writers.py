@@ -77,6 +77,8 @@ class Bank:
 
     def warm(self, *, is_cold: bool) -> None:
         """Connect, and the first time read all accounts."""
+        if is_cold:  # counting reads only the index, if the key has one
+            self.run("SELECT sum(balance) FROM accounts").fetchall()
         self.run("SELECT count(*) FROM accounts" if is_cold else "SELECT count(*) FROM branches").fetchall()
 
     def fill(self) -> None:

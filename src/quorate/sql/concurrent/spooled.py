@@ -7,6 +7,7 @@ import weakref
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
+from functools import cached_property
 from itertools import chain, islice
 from operator import attrgetter, eq
 from typing import IO, Final, Generic, NamedTuple, Self, TypeVar
@@ -72,17 +73,20 @@ class SpooledList(Generic[T]):
 
     def __init__(self, decoder: msgspec.msgpack.Decoder[list[T]]) -> None:
         self._decoder = decoder
-        self._file = ScratchFile()
         self._chunks: list[_Chunk] = []
         self._stored_count = 0
         self._tail: list[T] = []
         self._tail_bytes = 0
 
+    @cached_property
+    def _file(self) -> ScratchFile:
+        return ScratchFile()
+
     def __len__(self) -> int:
         return self._stored_count + len(self._tail)
 
     def __iter__(self) -> Iterator[T]:
-        return self.between(0)
+        return self.between(0) if self._chunks else iter(self._tail)
 
     def between(self, start: int, end: int | None = None) -> Iterator[T]:
         """Return the items of a span."""
@@ -152,11 +156,11 @@ class RowLog(SpooledList[RowChange]):  # noqa: PLW1641  (as a list, it has no ha
         """Add an entry."""
         self.append(change, _CHANGE_BYTES + len(messages.encode(change)))
         if change.table not in self.tables:
-            self.tables[change.table] = len(self) - 1
+            self.tables[change.table] = self._stored_count + len(self._tail) - 1
 
     def extend(self, other: Self) -> None:
         """See `SpooledList`."""
-        length = len(self)
+        length = self._stored_count + len(self._tail)
         super().extend(other)
         for table, position in other.tables.items():
             self.tables.setdefault(table, length + position)

@@ -70,7 +70,7 @@ class TemporaryTables:
                 self.keep_image(number)
         finally:
             self._engine.execute("ROLLBACK")
-        self.keep_image(BEGINNING)
+            self.keep_image(BEGINNING)
         self._write(present)
         self.has_changes = False
 
@@ -79,9 +79,8 @@ class TemporaryTables:
         return number in self._images
 
     def return_to(self, number: int) -> None:
-        """Bring back the image of a savepoint, if it has one."""
-        if number in self._images:
-            self._write(self._images[number])
+        """Bring back the image of a savepoint."""
+        self._write(self._images[number])
         self.forget_from(number)
 
     def forget_from(self, number: int) -> None:

@@ -277,12 +277,14 @@ class Workspace:
 
     def roll_back_to(self, number: int, *, may_replay: bool) -> None:
         """Take back in SQLite what came after a savepoint, including the commits that it has followed since."""
-        if number == BEGINNING or self.temporary.has_image(number):
+        if self.temporary.has_image(number):
             self.temporary.has_changes = False
-            if self.temporary.has_image(number):
-                self.finish_queries()
+            self.finish_queries()
             self.reset()
             self.temporary.return_to(number)
+        elif number == BEGINNING:
+            self.temporary.has_changes = False
+            self.reset()
         if not self.engine.in_transaction:
             return
         length, head = self.savepoints[number]

@@ -233,11 +233,13 @@ class LockingStatement:
         merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
         wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
         merge(wanted.setdefault(_WAIT, {}), written)
-        merge(wanted[_WAIT], obstacles | self._following(run))
+        follow = self._following(run)
+        if obstacles or follow:
+            merge(wanted[_WAIT], obstacles | follow)
         self._release_unwanted(wanted)
         if not self._maybe_lock(run, wanted):
             return None
-        self._kept |= written | self._following(run)
+        self._kept |= written | follow
         for keys in run.guards.values():
             merge(written, {key: mode for key, mode in keys.items() if "\0" in key})
         uses = KeyUses()

@@ -134,7 +134,7 @@ def _commit_id(name: str, keys: messages.Keys, lowest: int, tx: RowTransaction) 
         raise _CoordinatorChangedError
     [number] = answer.ids[name]
     # Earlier nodes and clients replay this as any other row, and refuse it if the old one differs.
-    found = space.run("SELECT rowid, * FROM main.sqlite_sequence WHERE name = ?", (name,)).fetchall()
+    found: list[Any] = space.run("SELECT rowid, * FROM main.sqlite_sequence WHERE name = ?", (name,)).fetchall()
     if found:
         change = RowChange("sqlite_sequence", found[0][0], found[0][1:], found[0][0], (name, number))
     else:
