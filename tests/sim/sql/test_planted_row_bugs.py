@@ -70,10 +70,10 @@ BUGS = {
     ),
     "heartbeats do not take locks again": (Presence._beat, "answer.unlocked", "()", LATE),
     "a silent client keeps its locks": (Coordinator.look, "one.silent_count += 1", "pass", DEATH),
-    "a new plan drops the ids": (
-        LockingStatement._started,
-        "self._schema != space.head.schema",
-        "self._run.plan is not plan",
+    "ids are asked for with a forgotten snapshot": (
+        LockingStatement._ids_on,
+        "snapshot=head.tag",
+        "snapshot=request.snapshot",
         directed.test_an_old_snapshot_gets_ids_after_a_change_of_the_schema,
     ),
     "the node ignores what was read": (Batches._has_valid_reads, "not request.tables", "True", 24),

@@ -122,7 +122,7 @@ class LockingStatement:
         plan = space.plans.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable or (space.temporary.exist and space.hides_tables):
             raise UnloggableError
-        # A visit to a version with another schema replaces the plans. The run has to stay, because it has the ids.
+        # The planner may have dropped its plans meanwhile. The run has to stay, because it has the ids.
         if self._run is None or self._schema != space.head.schema:
             self._run, self._schema = StatementRun(space, plan, self._items, self._steps), space.head.schema
         if plan.may_skip and self._obstacles is None:
