@@ -131,7 +131,6 @@ class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):
         self._prepare(connection.database)
         return connection
 
-    @async_unsafe  # type: ignore[untyped-decorator]
     def create_cursor(self, name: str | None = None) -> _Cursor:
         """Return a new cursor."""
         self.ensure_timezone()

@@ -111,7 +111,10 @@ class PgCursor:
         if params is None:
             return text
         template = template_of(text, with_formats=True)
-        return template.written(self._adapted(template, params))
+        try:
+            return template.written(self._adapted(template, params))
+        except sqlite3.Error as error:
+            raise as_psycopg_error(error) from None
 
     def _text_of(self, query: Any) -> str:
         if isinstance(query, str):
@@ -137,10 +140,10 @@ class PgCursor:
     def _adapted(self, template: QueryTemplate, params: Any) -> Any:
         if not isinstance(params, (tuple, list)):
             if isinstance(params, Mapping):
-                return {name: adapted(self._adapters, params[name]) for name in template.split.names if name in params}
+                params = template.split.values(params)
             if isinstance(params, (str, bytes)) or not isinstance(params, Sequence):
                 raise TypeError(f"query parameters should be a sequence or a mapping, got {type(params).__name__}")
-        return [adapted(self._adapters, value) for value in params]
+        return adapted(self._adapters, params)
 
     def _bound_text(self, template: QueryTemplate) -> str | None:
         return template.server_text

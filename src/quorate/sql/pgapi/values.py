@@ -8,10 +8,11 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
 from functools import lru_cache, partial
+from types import NoneType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from psycopg import Binary, postgres
+from psycopg import Binary, DataError, postgres
 from psycopg.adapt import AdaptersMap, Dumper, PyFormat, Transformer
 from psycopg.pq import Format
 
@@ -50,25 +51,32 @@ _DECODED_BY_ENGINE: Final = frozenset(
         *("date", "time", "timestamp", "timestamptz", "interval"),
     ]
 )
+_AS_TEXT: Final = PyFormat.TEXT
+_type_with_oid: Final = lru_cache(type_with_oid)
 
 Converter = Callable[[Any], Any]
 
 
-def adapted(adapters: AdaptersMap, value: Any) -> Any:
-    """Return a parameter as the engine takes it. Raise psycopg's error if it would refuse the value."""
-    if value is None:
-        return None
+def adapted(adapters: AdaptersMap, values: Sequence[Any]) -> Sequence[Any]:
+    """Return parameters as the engine takes them. Raise psycopg's error if it would refuse one."""
+    kinds = set(map(type, values)) - {NoneType}
+    others = {kind for kind in kinds if adapters.get_dumper(kind, _AS_TEXT) not in _DEFAULT_DUMPERS}
+    if any("\0" in value for value in values if isinstance(value, str)):
+        raise DataError("PostgreSQL text fields cannot contain NUL (0x00) bytes")
+    if not others:
+        return values
+    transformer = Transformer(adapters)
+    return [_dumped(transformer, value) if type(value) in others else value for value in values]
+
+
+def _dumped(transformer: Transformer, value: Any) -> Any:
+    dumper = transformer.get_dumper(value, _AS_TEXT)  # for a list, this refuses mixed types
     if isinstance(value, list):
-        Transformer(adapters).get_dumper(value, PyFormat.TEXT)  # it refuses mixed types
-        return [adapted(adapters, item) for item in value]
-    has_nul = isinstance(value, str) and "\0" in value
-    if adapters.get_dumper(type(value), PyFormat.TEXT) in _DEFAULT_DUMPERS and not has_nul:
-        return value
-    dumper = Transformer(adapters).get_dumper(value, PyFormat.TEXT)
+        return adapted(transformer.adapters, value)
     if (data := dumper.dump(value)) is None:
         return None
     text = bytes(data).decode()
-    kind = type_with_oid(dumper.oid)
+    kind = _type_with_oid(dumper.oid)
     return text if kind is None else library.TypedValue(kind, text)
 
 
