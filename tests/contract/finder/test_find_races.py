@@ -135,7 +135,7 @@ def test_a_suite_on_sqlite_is_told_what_to_change(project):
 
 @pytest.mark.soak
 def test_sqlalchemy_on_our_tables_is_not_run_again(project):
-    project.rows = f"quorate:///app?directory={project.path}/data"
+    project.rows = f"postgresql+quorate:///app?directory={project.path}/data"
 
     assert "write a test with `race`" in project.run("alchemy_suite.py::test_flask", "--find-races", status=0)
 

@@ -147,3 +147,11 @@ def test_the_test_runner_of_django_creates_clones_and_drops_its_databases(node, 
     assert (done.returncode, "Ran 3 tests" in done.stderr) == (0, True), done.stderr[-2_000:]
     with connect(url_of(node)) as connection:
         assert state_of(connection, "DROP DATABASE test_shop") == "3D000"
+
+
+def test_template1_serves_to_create_and_drop_databases_and_stays_empty(node):
+    with connect(url_of(node, "template1")) as connection:
+        connection.execute("""CREATE DATABASE "reset" WITH OWNER = "default" ENCODING = 'UTF8';""")
+        assert connection.execute('DROP DATABASE "reset";').statusmessage == "DROP DATABASE"
+        with pytest.raises(psycopg.Error, match=r"read-?only"):
+            connection.execute("CREATE TABLE t (n int)")
