@@ -67,7 +67,7 @@ class Answers(Migrating):
                 sql(text, ["2024-07-01", None]),
                 [("2024-03-31 00:30:00+01", '["2024-03-31T00:30:00+01:00"]', '{"2024-07-01 00:00:00+02",NULL}')],
             )
-            self.assertRaisesMessage(DatabaseError, "Europe/Berlin", sql, "SELECT to_timestamp('2024', 'YYYY')")
+            self.assertEqual(sql("SELECT to_timestamp('2024', 'YYYY')::text"), [("2024-01-01 00:00:00+01",)])
         self.assertEqual(items.get().at, datetime(2024, 3, 30, 23, 30, tzinfo=UTC))
 
     def test_the_shell_has_the_dialect_of_the_project(self):
