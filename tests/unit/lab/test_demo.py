@@ -97,6 +97,7 @@ def test_make_demo_installs_what_the_demo_needs():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     needed = required_by([*project["dependencies"], *extras["demo"], *extras["django"], "hatchling", "editables"])
+    needed |= required_by([*extras["postgresql"], "psycopg-binary"])
     listed = set(re.search(r"DEMO_PACKAGES :=(.*)", (ROOT / "Makefile").read_text().replace("\\\n", ""))[1].split())
     assert listed == needed if sys.version_info < (3, 12) else listed >= needed
 

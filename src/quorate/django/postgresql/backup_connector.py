@@ -1,4 +1,4 @@
-"""Lets django-dbbackup save and restore a whole database.
+"""Saves and restores a whole database for django-dbbackup.
 
 That library chooses by the name of the ENGINE. For one that it does not know it writes a fixture, whose restore
 silently keeps newer rows.

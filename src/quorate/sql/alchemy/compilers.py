@@ -15,7 +15,7 @@ class StatementCompiler(internals.CompilerHooks):
     _omits_text_cast = False
 
     def visit_bindparam(self, bindparam: Any, *others: Any, **options: Any) -> Any:
-        """Let a column decide the type of a string that is assigned to it, as programs for psycopg2 expect."""
+        """Omit the cast of a string that is assigned to a column, as programs for psycopg2 expect."""
         is_write = self.isupdate or (self.isinsert and not self.for_executemany)
         outer = self._omits_text_cast
         self._omits_text_cast = is_write and not options.get("is_operand")
