@@ -123,7 +123,8 @@ def test_a_large_update_ends_although_each_new_row_changes_again(site):
         other.execute("INSERT INTO t (n) VALUES (0)")
 
     one, runs = during_runs(site, write)
-    changed_count = one.execute("UPDATE t SET n = n + during(id)").rowcount
+    with marks.expect("sql: a large statement locked new rows in advance"):
+        changed_count = one.execute("UPDATE t SET n = n + during(id)").rowcount
     one.commit()
     assert len(runs) <= 4
     assert site.column("SELECT sum(n) FROM t") == [60 + changed_count + 1000 * sum(counts)]

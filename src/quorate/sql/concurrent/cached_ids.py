@@ -17,15 +17,14 @@ from quorate.sqlcore import TableFacts, quoted
 COUNT_MAX: Final = 1_000
 
 
-def cache_count_of(definition: str) -> int:
+def cache_count_of(table: TableFacts, definition: str) -> int:
     """Return how many ids to ask for at least, from the stored text of a table."""
-    if "cache" not in definition.lower():
+    if table.alias is None or "cache" not in definition.lower():
         return 1
-    from quorate.sql.typed.schema.identities import rowid_column
     from quorate.sql.typed.schema.stored import read_table
     from quorate.sql.typed.sequences import cache_size
 
-    key = rowid_column(read_table(definition)[0])
+    key = read_table(definition)[0].column(table.alias.name)
     return 1 if key is None else min(cache_size(key.identity_options), COUNT_MAX)
 
 

@@ -216,7 +216,7 @@ class Planner:
         if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
             rewrite_insert(tokens, table, place)
             plan.inserted = table
-            plan.cache_count = cache_count_of(self.schema.entries[folded(name)].sql)
+            plan.cache_count = cache_count_of(table, self.schema.entries[folded(name)].sql)
         head = f"{tokens.text(0, verb)} {'UPDATE' if tokens[verb] == 'update' else 'INSERT'} OR REPLACE "
         plan.displacing_text = head + tokens.text(verb + 1 + 2 * has_option, end)
         # Of the rest only the parameters stay, because their number must not change.
