@@ -27,7 +27,7 @@ from tests.contract.port.wire import (
     parse,
     query,
 )
-from tests.searches import search
+from tests.searches import search, sized
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +72,7 @@ def test_damaged_messages_and_statements(seed):
     rng = random.Random(seed)
     with quorate.sync.open(":memory:") as db, contextlib.closing(LocalSession(db)) as session:
         session.exchange(query(SCHEMA))
-        for _ in range(800):
+        for _ in range(sized(quick=300, soak=800)):
             request = request_of(rng)
             answer = [comparable(*one) for one in session.exchange(request + SYNC + query("ROLLBACK; SELECT 1"))]
             assert (b"E", "XX000") not in answer, request

@@ -222,7 +222,7 @@ def place_postgresql_ports(paths: list[Path], first_port: int | None, *, is_new:
 def _write_postgresql_address(path: Path, address: str) -> None:
     before, header, rest = read_text(path).partition("[listen]\n")
     line = f'postgresql = "{address}"\n' if address else ""
-    text = before + header + line + re.sub(r"""(?m)^postgresql *= *["'](.*:\d+)?["'].*\n""", "", rest, count=1)
+    text = before + header + line + re.sub(r"""(?m)^postgresql *= *["'][\w.:\[\]-]*+["'].*+\n""", "", rest, count=1)
     checked_config(text, path, f"{path} with the PostgreSQL port")
     _write_secret(path.with_suffix(".new"), text)
     path.with_suffix(".new").replace(path)

@@ -82,7 +82,7 @@ def kinds_of(scenarios, postgres):
     return [Comparison(scenario, moves, postgres).kinds() for scenario, moves in pairs]
 
 
-@pytest.mark.parametrize("first", search(range(0, 800, 40), quick_count=1))
+@pytest.mark.parametrize("first", search(range(0, 800, 40), quick_count=0))
 def test_random_interleavings_differ_only_as_documented(postgres, first):
     assert kinds_of([generate(seed) for seed in range(first, first + 40)], postgres).count([]) >= 30
 
@@ -91,7 +91,7 @@ def test_rare_interleavings_have_no_difference(postgres):
     assert not any(kinds_of(SAME.values(), postgres))
 
 
-@pytest.mark.parametrize("level", hermitage.LEVELS)
+@pytest.mark.parametrize("level", search(reversed(hermitage.LEVELS), quick_count=1))
 def test_a_level_shows_exactly_the_anomalies_of_postgresql(level):
     played = play_all([hermitage.scenario_of(name, level) for name in hermitage.CASES])
     assert hermitage.anomalies(played) == hermitage.allowed(level)

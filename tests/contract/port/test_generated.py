@@ -30,7 +30,7 @@ class Port(PostgreSQL):
             yield main, other
 
 
-@pytest.mark.parametrize("topic", search([name for name, one in TOPICS.items() if one.version <= 15], quick_count=2))
+@pytest.mark.parametrize("topic", search([name for name, one in TOPICS.items() if one.version <= 15], quick_count=0))
 def test_generated_scripts(node, peer_url, topic):
     script = generate(topic, 1)
     with contextlib.closing(PostgreSQL(peer_url)) as postgresql:

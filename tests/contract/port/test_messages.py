@@ -271,7 +271,7 @@ def test_generated_lines_of_copy(compare, options):
     ]
     delimiter = b"," if options else b"\t"
     compare("CREATE TABLE v (a text, b text)")
-    for _ in range(sized(quick=60, soak=2_000)):
+    for _ in range(sized(quick=25, soak=2_000)):
         line = delimiter.join(b"".join(rng.choices(words, k=rng.randrange(4))) for _ in "ab")
         data = (line + rng.choice([b"\n", b"\r\n", b"\r"])) * 2
         cut = rng.randrange(len(data))

@@ -294,7 +294,7 @@ class StatementRunner:
                 "SELECT type, name FROM temp.sqlite_schema WHERE type IN ('table', 'view') AND name NOT GLOB 'sqlite_*'"
             )
             while found := self.connection.engine.execute(query).fetchall():
-                kind, name = found[0]
+                kind, name = map(str, found[0])
                 run_stored(self.connection, f"DROP {kind} {quoted(name)} CASCADE")
         return f"DISCARD {what.upper()}"
 
