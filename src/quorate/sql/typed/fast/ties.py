@@ -132,8 +132,10 @@ def expression_lookups(sources: Sequence[Source], conditions: Sequence[nodes.Ter
         # Another equality may protect a term from an error, if it is tested first.
         keys = [one for one in links if len(links) == 1 or not any(map(may_fail, walk([one.own, one.other])))]
         keys = [one for one in keys if _needs_list(one, source, scope)]
+        if not keys:
+            continue
         filters = [_text_of(one, scope) for one in conditions if _sources_of(one, scope) <= {source}]
-        if keys and all(filters):
+        if all(filters):
             lookups.append(_lookup(source, keys, filters, scope))
     return lookups
 
