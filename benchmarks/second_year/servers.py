@@ -23,6 +23,8 @@ from quorate.lab.processes import program
 from quorate.lab.systems.postgres import debian_places
 
 _START_TIMEOUT_S = 300
+# PostgreSQL refuses to run as root.
+_UNPRIVILEGED_USER = 65534
 
 
 class Server(abc.ABC):
@@ -130,7 +132,7 @@ class PostgreSQL(Server):
 
     def _launch(self, **how: Any) -> subprocess.Popen:
         if os.geteuid() == 0:
-            how["user"] = "nobody"
+            how["user"] = _UNPRIVILEGED_USER
         if not self._data.exists():
             self._data.mkdir()
             shutil.chown(self._data, how.get("user", os.geteuid()))
