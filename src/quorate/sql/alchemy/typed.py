@@ -20,7 +20,7 @@ internals.require_overridden(internals.DialectHooks, PGDialect)
 internals.require_overridden(internals.CompilerHooks, PGCompiler)
 
 
-class TypedDialect(QuorateDialect, internals.DialectHooks):  # type: ignore[misc]  # `has_schema` of PGDialect has other names
+class TypedDialect(QuorateDialect, internals.DialectHooks):
     """Its `name` is "postgresql", by which Alembic, `with_variant` and other libraries choose their SQL."""
 
     supports_native_decimal = True

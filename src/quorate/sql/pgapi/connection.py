@@ -89,7 +89,7 @@ class PgConnectionInfo:
         self.user = session.settings.user
         self.backend_pid: int = session.database._typed.driver.companion.backend_pid
         # An embedded store has no address.
-        addresses = getattr(session.database._file.session.store.pages.db.executor, "_addresses", ())
+        addresses: Any = getattr(session.database._file.session.store.pages.db.executor, "_addresses", ())
         self.host, self.port = next(((one.host, one.port) for one in addresses), ("", 0))
 
     @property

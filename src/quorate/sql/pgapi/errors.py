@@ -28,7 +28,7 @@ def _joint_class(own: type[Exception], sqlstate: str) -> type[psycopg.Error]:
     return type(theirs.__name__, (theirs, own), names | {"pgcode": sqlstate or None})
 
 
-def _unpickled(own: type[Exception], sqlstate: str, args: tuple[Any, ...]) -> psycopg.Error:
+def _unpickled(own: Any, sqlstate: str, args: tuple[Any, ...]) -> psycopg.Error:
     return _joint_class(own, sqlstate)(*args)
 
 
@@ -50,7 +50,8 @@ def as_psycopg_error(error: BaseException) -> BaseException:
     if not isinstance(error, sqlite3.Error) or isinstance(error, psycopg.Error):
         return error
     sqlstate = getattr(error, "sqlstate", "")
-    result = _joint_class(type(error), sqlstate)(*error.args, info=_diagnostics(error, sqlstate))
+    own: Any = type(error)
+    result = _joint_class(own, sqlstate)(*error.args, info=_diagnostics(error, sqlstate))
     vars(result).update({name: value for name, value in vars(error).items() if name != "diag"})
     result.__cause__ = error.__cause__
     return result

@@ -93,6 +93,6 @@ def session_options(source: object, options: Mapping[str, Any]) -> SessionOption
         raise UsageError(f"the option {unknown[0]!r} is unknown; known are: {known}")
     if (collation := rest.get("collation", "C")) != "C":
         raise UsageError(f"collation must be 'C' for the order of bytes, or be left out, got {collation!r}")
-    keywords = {name: rest[name] for name in _OF_CONNECTION if name in rest}
+    keywords: dict[str, Any] = {name: rest[name] for name in _OF_CONNECTION if name in rest}
     texts = {name: value for name, value in keywords.items() if isinstance(value, str)}
     return SessionOptions(keywords | connection_options(f"?{urlencode(texts)}"), settings)

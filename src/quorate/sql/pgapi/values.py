@@ -69,7 +69,7 @@ def adapted(adapters: AdaptersMap, values: Sequence[Any]) -> Sequence[Any]:
     return [_dumped(transformer, value) if type(value) in others else value for value in values]
 
 
-def _dumped(transformer: Transformer, value: Any) -> Any:
+def _dumped(transformer: Any, value: Any) -> Any:
     dumper = transformer.get_dumper(value, _AS_TEXT)  # for a list, this refuses mixed types
     if isinstance(value, list):
         return adapted(transformer.adapters, value)
