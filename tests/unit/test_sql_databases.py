@@ -319,8 +319,8 @@ def test_bad_sources_names_and_urls_are_refused(db):
     ]:
         with pytest.raises(UsageError, match=cause):
             quorate.sql.open(source, name)
-    db.put(layout.Layout("newer").head, b"\3")
-    with pytest.raises(sqlite3.OperationalError, match="has format 3"):
+    db.put(layout.Layout("newer").head, b"\4")
+    with pytest.raises(sqlite3.OperationalError, match="has format 4"):
         quorate.sql.open(db, "newer")
     db.delete(layout.Layout("newer").head)
     found = quorate.sql.parse_url("quorate://ann:p%40w@a:1,b:2/app?keyspace=shop&request_timeout=3")
