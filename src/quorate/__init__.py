@@ -14,9 +14,6 @@ from typing import TYPE_CHECKING, Any
 from quorate.moved import OldPaths
 from quorate.version import __version__
 
-if sys.flags.optimize:  # assertions check invariants in production too
-    raise ImportError("quorate needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
-
 if TYPE_CHECKING:
     from quorate.api import connect, join
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)

@@ -18,6 +18,7 @@ from typing import Final
 from quorate.client import Lock, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import seconds
+from quorate.runtime.real import new_thread_loop
 
 log = logging.getLogger("quorate.locks")
 
@@ -138,4 +139,5 @@ def renew_remotely(executor: RemoteExecutor, make_env: Callable[[], Env], locks:
         finally:
             await spare.close()
 
-    asyncio.run(renew())
+    with asyncio.Runner(loop_factory=new_thread_loop) as runner:
+        runner.run(renew())

@@ -1,7 +1,6 @@
 """Clients of a real process, which has threads and signals, and may fork."""
 
 import asyncio
-import os
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
@@ -86,4 +85,4 @@ def _leave_parent() -> None:
         call()
 
 
-os.register_at_fork(after_in_child=_leave_parent)
+forks.at_fork.append(_leave_parent)

@@ -28,6 +28,9 @@ from quorate.check.models import MODELS, Model, ModelError, model_named
 from quorate.check.summary import BUDGET_ALL, refutes
 from quorate.kernel.deprecation import keep_old_names
 
+if not __debug__:  # a verdict would hold without having been checked
+    raise ImportError("quorate.check needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
+
 __all__ = [
     "BUDGET_ALL",
     "BUDGET_DEFAULT",

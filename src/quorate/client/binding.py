@@ -5,21 +5,48 @@ Closing them through asyncio would remove them from the parent's loop. So the ch
 """
 
 import asyncio
+import contextlib
+import importlib
 import os
+import sys
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
 
 _fork_count = 0
+_process_id = os.getpid()
+
+at_fork: Final[list[Callable[[], None]]] = []
+"""Called in a child process, also where Python's own handlers are not."""
 
 
-def _count_fork() -> None:
-    global _fork_count  # noqa: PLW0603
-    _fork_count += 1
+def _note_fork() -> None:
+    global _fork_count, _process_id  # noqa: PLW0603
+    if _process_id != os.getpid():
+        _process_id = os.getpid()
+        _fork_count += 1
+        for call in at_fork:
+            call()
 
 
-os.register_at_fork(after_in_child=_count_fork)
+def _follow_uwsgi(uwsgi: Any) -> None:
+    """Use the hook of uWSGI, which forks without telling Python."""
+    if uwsgi.masterpid():
+        with contextlib.suppress(ImportError):  # its first import replaces the hook, so that must not come later
+            importlib.import_module("uwsgidecorators")
+    earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
+
+    def hook() -> None:
+        _note_fork()
+        earlier()
+
+    uwsgi.post_fork_hook = hook
+
+
+os.register_at_fork(after_in_child=_note_fork)
+if hasattr(sys.modules.get("uwsgi"), "masterpid"):
+    _follow_uwsgi(sys.modules["uwsgi"])
 
 
 def fork_count() -> int:

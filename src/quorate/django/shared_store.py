@@ -86,7 +86,10 @@ def address_of(directory_name: str) -> tuple[str, str]:
 
 def _start(directory: Path, start: int) -> None:
     log = directory / "shared.log"
-    command = [sys.executable, "-P", "-m", __name__, str(directory), str(start)]
+    python = sys.executable
+    if "uwsgi" in sys.modules:  # it names its own program there
+        python = str(Path(sys.exec_prefix, "bin", "python3"))
+    command = [python, "-P", "-m", __name__, str(directory), str(start)]
     with log.open("wb") as errors:
         # In a session of its own, so that it outlives Ctrl-C until the workers have drained.
         subprocess.run(
@@ -94,6 +97,7 @@ def _start(directory: Path, start: int) -> None:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=errors,
+            env={**os.environ, "PYTHONOPTIMIZE": ""},
             pass_fds=[start],
             start_new_session=True,
             check=False,

@@ -24,6 +24,9 @@ from typing import TYPE_CHECKING
 
 from quorate.kernel import maybe_defer_imports
 
+if not __debug__:  # a verdict would hold without having been checked
+    raise ImportError("quorate.lab needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
+
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.lab.bench import BenchOptions, BenchResult, run_bench
     from quorate.lab.histories import judge_file

@@ -5,6 +5,7 @@ import concurrent.futures
 import os
 import random
 import signal
+import sys
 from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,6 +26,21 @@ def new_loop() -> asyncio.AbstractEventLoop:
     except ImportError:
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()
+
+
+def has_green_threads() -> bool:
+    """Return whether gevent has replaced threads with greenlets."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def new_thread_loop() -> asyncio.AbstractEventLoop:
+    """Return an event loop for a thread that runs beside those of a program."""
+    if has_green_threads():
+        from quorate.runtime.green_loop import GreenLoop
+
+        return GreenLoop()
+    return asyncio.new_event_loop()
 
 
 def run(main: Coroutine[Any, Any, T]) -> T | None:

@@ -68,6 +68,9 @@ from quorate.sim.simulated_trial import Outcome, Recipe, Setup, measured, run_tr
 from quorate.sim.turns import BUSY_NS_MAX, LAG
 from quorate.sim.world import World
 
+if not __debug__:  # a verdict would hold without having been checked
+    raise ImportError("quorate.sim needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
+
 __all__ = [
     "BUSY_NS_MAX",
     "LAG",

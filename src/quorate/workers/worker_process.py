@@ -29,6 +29,7 @@ from quorate.runtime import (
     separate_children,
     unblock_output,
 )
+from quorate.runtime.real import has_green_threads
 from quorate.services import Client, attempts, backlog, tickets
 from quorate.workers.app import App
 from quorate.workers.default_log import log_by_default
@@ -73,6 +74,8 @@ def _names(app: App, options: WorkerOptions) -> list[str]:
 
 def _prepare(options: WorkerOptions) -> App:
     app = _load(options.target)
+    if has_green_threads():
+        raise UsageError("a worker needs real threads, but gevent has replaced them; patch only in the web server")
     log_by_default("%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s", logging.INFO)
     if options.url:
         app._connection.use_url(options.url)

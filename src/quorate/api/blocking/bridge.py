@@ -15,6 +15,7 @@ from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, 
 from quorate.client import binding as forks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.runtime import no_thread
+from quorate.runtime.real import new_thread_loop
 from quorate.services import refuse_in_workflow, running_loop
 from quorate.shutdown import LastingPool
 
@@ -55,13 +56,20 @@ class Loop:
     def _forget(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        # No call is submitted after the loop has begun to close.
-        self._lock = threading.Lock()
+        self._locks: dict[None, threading.Lock] = {}
         self._calls: dict[Future[Any], None] = {}
+
+    @property
+    def _lock(self) -> threading.Lock:
+        """Ensures that no call is submitted after the loop has begun to close.
+
+        It is made at its first use. gunicorn applies gevent after fork(), and an older lock would block all greenlets.
+        """
+        return self._locks.get(None) or self._locks.setdefault(None, threading.Lock())
 
     def _started(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
-            loop = asyncio.new_event_loop()
+            loop = new_thread_loop()
             loop.set_default_executor(LastingPool(thread_name_prefix="asyncio"))  # it looks up the names of hosts
             thread = threading.Thread(target=loop.run_forever, name="quorate", daemon=True)
             try:

@@ -3,14 +3,13 @@
 import asyncio
 import contextlib
 import functools
-import os
 import queue
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
-from quorate.client import abandon
+from quorate.client import abandon, binding
 from quorate.services.tickets import statements
 from quorate.services.tickets.sources import Rows, RunStatement, SourceError, TicketSource
 
@@ -94,7 +93,7 @@ def _leave_parent() -> None:
         abandon(*_links)
 
 
-os.register_at_fork(after_in_child=_leave_parent)
+binding.at_fork.append(_leave_parent)
 
 
 class ThreadLink:
