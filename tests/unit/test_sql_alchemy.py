@@ -15,7 +15,7 @@ import quorate.sync
 import quorate.testing
 from quorate import sql
 from quorate.sql.alchemy import connection_of
-from quorate.sql.alchemy.urls import arguments_of
+from quorate.sql.alchemy.older.urls import arguments_of
 
 pytestmark = [pytest.mark.real]
 

@@ -29,7 +29,7 @@ CONNECTION_STATE: Final = (
 )
 
 
-def _unsupported(name: str) -> Exception:
+def _unsupported(name: str) -> ImproperlyConfigured:
     return ImproperlyConfigured(
         f"Quorate does not support Django {django.__version__}, which lacks {name}; "
         "upgrade Quorate, or use an earlier Django from 5.2 on"

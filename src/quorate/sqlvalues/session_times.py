@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.sqlvalues import times
+from quorate.sqlvalues.integers import series
 from quorate.sqlvalues.intervals import Interval, read_interval
 from quorate.sqlvalues.signatures import function
 
@@ -64,4 +65,4 @@ def _zone_series(start: str, stop: str, interval: str, zone: str) -> str:
     moments = itertools.accumulate(
         itertools.repeat(interval), lambda last, step: _zone_add(last, step, zone, 1), initial=start
     )
-    return times.series(itertools.takewhile(stop.__ge__ if step_us > 0 else stop.__le__, moments), step_us)
+    return series(itertools.takewhile(stop.__ge__ if step_us > 0 else stop.__le__, moments), step_us)

@@ -90,7 +90,8 @@ class PgConnectionInfo:
         self.backend_pid: int = session.database._typed.driver.companion.backend_pid
         # An embedded store has no address.
         addresses: Any = getattr(session.database._file.session.store.pages.db.executor, "_addresses", ())
-        self.host, self.port = next(((one.host, one.port) for one in addresses), ("", 0))
+        first: tuple[str, int] = next(((one.host, one.port) for one in addresses), ("", 0))
+        self.host, self.port = first
 
     @property
     def status(self) -> ConnStatus:

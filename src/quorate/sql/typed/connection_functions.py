@@ -96,7 +96,8 @@ class ConnectionFunctions:
         self.locks = AdvisoryLocks(session)
         self.row_notes = RowNotes(engine)
         self.copied_rows = CopiedRows()
-        engine.create_scalar_function("quorate_copied", self.copied_rows.value, 2, flags=apsw.SQLITE_DIRECTONLY)
+        copied_value: Callable[..., Any] = self.copied_rows.value
+        engine.create_scalar_function("quorate_copied", copied_value, 2, flags=apsw.SQLITE_DIRECTONLY)
         self._engine = engine
         self._session = session
         self._driver: Callable[[], Driver | None] = type(None) if driver is None else weakref.ref(driver)

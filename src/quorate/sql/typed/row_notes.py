@@ -50,7 +50,7 @@ class RowNotes:
             IS_UNTOUCHED: self._is_untouched,
             DUPLICATE_ID: _fail_for_duplicate,
             NOTE_MATCH: self._note_match,
-            REPORT: lambda *values: self.on_report and self.on_report(*values),
+            REPORT: self._report,
             NOTE_ROW: self._note_row,
             NOTED_NUMBERS: lambda name: str(list(range(len(self.lists.get(name, ()))))),
             NOTED_VALUE: lambda name, number, place: self.lists[name][number][place],
@@ -79,6 +79,10 @@ class RowNotes:
         rows = self.lists.setdefault(name, [])
         if number == len(rows):  # SQLite may run the query that calls this a second time
             rows.append(values)
+
+    def _report(self, *values: Any) -> None:
+        if self.on_report is not None:
+            self.on_report(*values)
 
     def _note_match(self, rowid: int, *values: Any) -> bool:
         self.matches[rowid] = values  # of several matches, SQLite's UPDATE also takes the last

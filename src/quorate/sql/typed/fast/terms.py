@@ -29,8 +29,8 @@ def with_fast_form(term: nodes.Term, value: Value, scope: Scope) -> Value:
     """Return a compiled term with its `native`, and with the best text."""
     unit = scope.unit
     if isinstance(term, nodes.Constant | nodes.Parameter):
-        native = Native(value.sql, exact=value.sql, is_constant=True, peek=partial(_peek, unit, term))
-        return value._replace(native=native)
+        constant = Native(value.sql, exact=value.sql, is_constant=True, peek=partial(_peek, unit, term))
+        return value._replace(native=constant)
     if unit.facts.mark(term).role is not Role.NONE:
         return _of_aggregate(term, value, scope)
     terms = _operands_of(term)
@@ -150,7 +150,7 @@ def _rounded_quotient(term: nodes.Term, value: Value, operands: list[Value], sco
             pass
         case _:
             return None
-    if operands[0].type != _NUMERIC or operands[0].call is None or scale not in range(SCALE_MAX):
+    if operands[0].type != _NUMERIC or operands[0].call is None or scale is None or scale not in range(SCALE_MAX):
         return None
     left, right = (converted(scope.unit.facts.value(one), _NUMERIC) for one in sides)
     if not (left.native and right.native) or (left.native.is_constant and right.native.is_constant):

@@ -102,10 +102,10 @@ class _LineFormat(CopyFormat):
         self._scanned = 0
         return line
 
-    def _pass(self, pattern: re.Pattern[bytes]) -> bytearray:
+    def _pass(self, pattern: re.Pattern[bytes]) -> bytes:
         """Advance `_scanned` over a pattern, and return the byte after it."""
         self._scanned = _end_of(pattern, self._buffer, self._scanned)
-        return self._buffer[self._scanned : self._scanned + 1]
+        return bytes(self._buffer[self._scanned : self._scanned + 1])
 
 
 def _end_of(pattern: re.Pattern[bytes], data: bytes | bytearray, start: int) -> int:
