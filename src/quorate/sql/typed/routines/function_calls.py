@@ -104,7 +104,7 @@ class FunctionCalls:
     def compile(self, call: nodes.FunctionCall, given: list[Value], scope: Scope) -> Value:
         """See `StoredFunctions`."""
         if folded(call.name) == DEPTH:
-            return Value(f"{DEPTH}()", INT4)
+            return Value(f"{DEPTH}({', '.join(one.sql for one in given)})", INT4)
         self.is_used = True
         function = self._functions[folded(call.name)]
         arguments = "".join(f", {one.sql}" for one in self._arguments(function, given, scope))

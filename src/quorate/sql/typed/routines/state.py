@@ -41,11 +41,11 @@ class RoutineState:
             CALL: self._call,
             PACK: lambda *values: msgpack.encode(values),
             GUARD: self._guard,
-            DEPTH: lambda: self.trigger_depth,
         }
         for name, function in functions.items():
             flags = apsw.SQLITE_DIRECTONLY if name in (CALL, PACK) else apsw.SQLITE_INNOCUOUS
             engine.create_scalar_function(name, function, flags=flags)
+        engine.create_scalar_function(DEPTH, lambda *_: self.trigger_depth, 0, flags=apsw.SQLITE_INNOCUOUS)
 
     def report(self, notice: SimpleNamespace) -> None:
         """Pass on a message that is not an error."""
