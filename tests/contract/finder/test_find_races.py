@@ -174,3 +174,10 @@ def test_a_call_of_grpc_is_counted_and_not_repeated(project):
 
     assert report.count("2 requests: 2 skipped for outside effects") == 2, report
     assert (project.path / "charges").read_text() == "charge\n"
+
+
+@pytest.mark.soak
+def test_crashes_after_the_commit_of_a_middleware_are_one_finding(project):
+    report = project.find("two_routes", status=1, VERSION="generous")
+
+    assert "crashes: 1 new finding, 0 accepted" in report, report

@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import itertools
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -121,7 +122,9 @@ class _Survey(_Proof):
             victim = next(one.actor for one in trace.events if one.remark == "crash")
             events = [one for one in self._calm.events if not self._is_ignored_commit(one.point)]
             card._remarks.append(("cure", crash_cure(events, victim, has_retry=False)))
-            points = [one.point for one in events if one.point.committed]
+            # What would have followed differs between the routes that share a commit, such as that of a middleware.
+            before = itertools.takewhile(lambda one: one.remark != "crash", trace.events)
+            points = [one.point for one in before if one.point.committed and not self._is_ignored_commit(one.point)]
         self._card = whole
         return Failure(card, tuple(dict.fromkeys(f"{one.line} {sorted(one.subjects)}" for one in points)))
 

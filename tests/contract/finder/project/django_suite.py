@@ -76,3 +76,9 @@ def test_exit_in_the_second_process(db, client):
     if "quorate.lab.finder.rerun" in sys.modules:
         pytest.exit("no second time", 7)
     assert client.post("/locked", {"code": "welcome"}).status_code == 200
+
+
+def test_two_routes(db, client):
+    Coupon.objects.create(code="tea")
+    assert client.post("/locked", {"code": "welcome"}).status_code == 200
+    assert client.post("/redeem/1", {"code": "tea"}).status_code == 200

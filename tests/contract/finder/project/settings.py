@@ -25,3 +25,5 @@ CHOICES = {
     "sqlite": {"ENGINE": "django.db.backends.sqlite3"},
 }
 DATABASES = {"default": CHOICES[ROWS.scheme]}
+if os.environ.get("VERSION") == "generous":
+    MIDDLEWARE = ["shop.views.with_gift"]

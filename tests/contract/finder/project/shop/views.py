@@ -56,6 +56,14 @@ def export(request, how):
     return HttpResponse()
 
 
+def with_gift(respond):
+    def middleware(request):
+        Gift.objects.create()
+        return respond(request)
+
+    return middleware
+
+
 urlpatterns = [
     path("redeem/<int:shop>", redeem),
     path("locked", locked),
