@@ -316,5 +316,21 @@ CREATE FUNCTION context() RETURNS log.id%TYPE LANGUAGE sql AS $$ INSERT INTO log
 CREATE FUNCTION record_all() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN WITH c AS (SELECT context() AS value)
   INSERT INTO log (what) SELECT concat(added.n, ' in ', c.value) FROM (SELECT added.* FROM added) AS added, c; RETURN NULL; END $$
 CREATE TRIGGER t AFTER INSERT ON item REFERENCING NEW TABLE added EXECUTE FUNCTION record_all()
+INSERT INTO item (n) SELECT 6 WHERE false
 INSERT INTO item (n) VALUES (4), (5)
+SELECT * FROM log ORDER BY id
+WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM c
+WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM unnest('{}'::int[]) u, c
+WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM c, unnest(ARRAY[1, 2]) u
+WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM (SELECT 1 LIMIT 0) u CROSS JOIN c
+?WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM c LIMIT 0
+?WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM c WHERE false
+?WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT 1 WHERE true OR EXISTS (SELECT 1 FROM c)
+?WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT 1 FROM (SELECT (SELECT v FROM c)) q
+?WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT CASE WHEN false THEN (SELECT v FROM c) END
+?SELECT EXISTS (SELECT context())
+?SELECT 1 FROM (SELECT context()) q
+?SELECT count(context()) FILTER (WHERE false)
+SELECT context() LIMIT 0
+SELECT context() FROM item LIMIT 1
 SELECT * FROM log ORDER BY id

@@ -34,18 +34,48 @@ _ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole co
 
 
 class EarlyCall(NamedTuple):
-    """A function, and a query for its arguments after one unused column. Its result is the next parameter."""
+    """A function, and a query for its arguments after one unused column. Its result is the next parameter.
+
+    If that query has no row, the statement does not need the call.
+    """
 
     function: FunctionDefinition
     arguments: str
 
 
+class _CommonRead(NamedTuple):
+    """A query of WITH that an INSERT reads, unless the source before it is empty."""
+
+    query: nodes.Query
+    earlier: nodes.FromItem | nodes.Join | None
+
+
+def _common_read(tree: object) -> _CommonRead | None:
+    """PostgreSQL computes a table of WITH when a row needs it. In other forms, that is not known beforehand."""
+    match tree:
+        case nodes.Change(common=[table], rows=nodes.Query(nodes.Select(where=None, having=None) as body, [], _, None)):
+            own = folded(table.name)
+            match body.origin:
+                case nodes.FromItem(str(name), "") if folded(name) == own:
+                    return _CommonRead(table.query, None)
+                case nodes.Join(nodes.FromItem(str(name), ""), _, "inner", None) if folded(name) == own:
+                    return _CommonRead(table.query, None)
+                case nodes.Join(earlier, nodes.FromItem(str(name), ""), "inner", None) if folded(name) == own:
+                    if own not in named_tables(earlier):
+                        return _CommonRead(table.query, earlier)
+    return None
+
+
 def _certain_calls(tree: object) -> Iterator[nodes.FunctionCall]:
-    """Yield the calls that are computed exactly once, in that order."""
+    """Yield the calls that are computed exactly once, in that order. See `_CommonRead` for the exception."""
     parts: list[object] = []
     match tree:
-        case nodes.Change(common=common, rows=rows):
-            parts = [*(one.query for one in common if folded(one.name) in named_tables(rows)), rows]
+        case nodes.Change() if read := _common_read(tree):
+            parts = [read.query]
+        case nodes.Change(rows=rows):
+            parts = [rows]
+        case nodes.FunctionCall() if tree.condition:
+            parts = [tree.condition]
         case nodes.Query(body, [], [], None, None) | nodes.Query(
             nodes.Select() as body, [], [], nodes.Constant(1 | 2), None
         ):
@@ -170,7 +200,19 @@ class FunctionCalls:
         has_effects = any(scope.unit.facts.is_marked(one, Role.EFFECT) for one in others)
         if has_effects or read_tables(tables, [], self._catalog):
             raise unsupported("a function that writes beside a query or another effect", "use two statements")
-        return [self._early[key] for key in self._marks]
+        condition = self._early_condition(scope)
+        calls = [self._early[key] for key in self._marks]
+        return [EarlyCall(one.function, one.arguments + condition) for one in calls]
+
+    def _early_condition(self, scope: Scope) -> str:
+        """Return WHERE for the arguments, if the statement may have no row that needs the calls."""
+        read = _common_read(self._tree)
+        if read is None or read.earlier is None:
+            return ""
+        if scope.unit.facts.has(read.earlier, Role.RANDOM):
+            raise unsupported("a function that writes beside random rows", "use two statements")
+        rows = nodes.Query(nodes.Select([(nodes.Constant(1), "")], read.earlier))
+        return f" WHERE {scope.inner().value(nodes.Subquery(rows, 'exists')).sql}"
 
     def late_places(self, scope: Scope) -> list[int]:
         """Return the columns of the result that have a name and arguments in place of their values."""

@@ -85,8 +85,10 @@ class RoutineRuntime:
             if plan.early_calls and self._current_schema().tag != schema.tag:
                 raise SchemaChangedError
             for function, query in plan.early_calls:
-                [row] = run_query(services, query, values, reads_tables=plan.reads_content)
-                values.append(self.call(folded(function.name), row[1:]))
+                if needed := run_query(services, query, values, reads_tables=plan.reads_content):
+                    values.append(self.call(folded(function.name), needed[0][1:]))
+                else:
+                    values.append(None)
             if plan.write is not None:
                 return TriggerQueue(services, schema).run(plan.write, values)
             services.space.expected_schema = schema.tag
