@@ -87,7 +87,6 @@ def test_a_volatile_function_runs_as_in_postgresql(sql, peer, text):
         "SELECT row_number() OVER () FROM numbered LIMIT 2",
         "SELECT * FROM (SELECT nextval('s'), row_number() OVER () r FROM a) q WHERE NOT r > (SELECT min(id) FROM b)",
         "SELECT * FROM (SELECT nextval('s'), row_number() OVER ()::bigint AS r FROM a) AS q WHERE r IN (1)",
-        "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE id IN (SELECT id FROM c) LIMIT 1",
         "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE id IN (SELECT id FROM c WHERE c.id <= b.id)",
         "SELECT * FROM (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) AS q WHERE r <= 2",
         "SELECT * FROM (SELECT nextval('s'), rank() OVER (PARTITION BY g ORDER BY id) FROM a) AS q WHERE 1 = rank",
@@ -98,7 +97,6 @@ def test_a_volatile_function_runs_as_in_postgresql(sql, peer, text):
         "WITH c AS (SELECT * FROM numbered), d AS (SELECT * FROM c) SELECT * FROM d, d AS e LIMIT 1",
         "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE EXISTS (SELECT 1 FROM c WHERE c.id <= b.id)",
         "WITH c AS (SELECT * FROM numbered) SELECT id FROM b WHERE id >= ANY (SELECT id FROM c)",
-        "WITH c AS (SELECT * FROM numbered) INSERT INTO b SELECT x + 10 FROM c LIMIT 1",
         "SELECT * FROM (WITH c AS (SELECT * FROM numbered) SELECT x FROM c UNION ALL SELECT x FROM c) AS q LIMIT 1",
     ],
 )

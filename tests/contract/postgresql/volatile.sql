@@ -196,3 +196,22 @@ SELECT * FROM (SELECT x, row_number() OVER (ORDER BY -id) AS r FROM numbered) AS
 WITH c AS (SELECT nextval('s'), row_number() OVER (ORDER BY id) AS r FROM a) SELECT * FROM c WHERE r <= 2
 WITH c AS (SELECT nextval('s'), row_number() OVER () AS r FROM a) SELECT * FROM c WHERE r <= 2
 SELECT id FROM numbered WHERE id <= (SELECT min(id) FROM b)
+WITH c AS (SELECT * FROM numbered) SELECT 1 FROM b WHERE id IN (SELECT id FROM c) LIMIT 1
+WITH c AS (SELECT * FROM numbered) INSERT INTO b SELECT x + 10 FROM c LIMIT 1 RETURNING id
+WITH c AS (SELECT id FROM a WHERE pg_try_advisory_xact_lock(nextval('s')) LIMIT 2) SELECT * FROM a WHERE id IN (SELECT id FROM c) LIMIT 2
+WITH c AS (SELECT id AS k FROM a WHERE pg_try_advisory_xact_lock(nextval('s')) LIMIT 2) DELETE FROM a WHERE EXISTS (SELECT 1 FROM c WHERE k=id) RETURNING a.id
+WITH c AS (SELECT id FROM a WHERE pg_try_advisory_xact_lock(nextval('s'))) UPDATE a SET g=0 WHERE id = (SELECT id FROM c LIMIT 1) RETURNING id
+WITH c AS (SELECT id FROM a WHERE pg_try_advisory_xact_lock(nextval('s')) ORDER BY g) UPDATE a SET g=0 WHERE id = (SELECT id FROM c LIMIT 1) RETURNING id
+WITH RECURSIVE j AS (SELECT id, pg_try_advisory_xact_lock(nextval('s')) AND id>1 AS ok FROM (SELECT min(id) id FROM a) t UNION ALL SELECT id+1, pg_try_advisory_xact_lock(nextval('s')) FROM j WHERE id<5 AND NOT ok) UPDATE a SET g=0 WHERE id=(SELECT id FROM j WHERE ok LIMIT 1) RETURNING id
+WITH c AS (SELECT pg_try_advisory_xact_lock(nextval('s')) AS ok FROM a WHERE id=1) UPDATE a SET g=0 WHERE id=1 AND EXISTS (SELECT 1 FROM c WHERE ok) RETURNING id
+WITH c AS (SELECT pg_try_advisory_xact_lock(nextval('s')) AS ok FROM a WHERE id=1) INSERT INTO b SELECT 9 FROM c WHERE ok LIMIT 1 RETURNING id
+WITH c AS (SELECT id, g, nextval('s') x FROM a) SELECT * FROM c LEFT JOIN c p ON p.id=c.g LIMIT 100
+WITH c AS (SELECT id, nextval('s') x FROM a) INSERT INTO b SELECT x+10 FROM c LIMIT 100 RETURNING id
+WITH c AS (SELECT id FROM a WHERE pg_try_advisory_xact_lock(nextval('s'))) SELECT id FROM b WHERE id NOT IN (SELECT id FROM c) LIMIT 1
+WITH c AS (SELECT id, nextval('s') AS x FROM a) UPDATE b SET g = (SELECT x FROM c LIMIT 1) RETURNING g
+WITH c AS (SELECT id, nextval('s') AS x FROM a) UPDATE a SET n = (SELECT x FROM c LIMIT 1) RETURNING n
+WITH c AS (SELECT id, nextval('s') AS x FROM a) DELETE FROM a WHERE id IN (SELECT id FROM c LIMIT 2) RETURNING id
+WITH c AS (SELECT id, nextval('s') AS x FROM a) UPDATE b SET g = x FROM (SELECT * FROM c LIMIT 2) q WHERE q.id = b.id RETURNING g
+WITH c AS (SELECT id, nextval('s') AS x FROM a) INSERT INTO a SELECT x FROM c LIMIT 2 ON CONFLICT (id) DO UPDATE SET g = 9 RETURNING id
+WITH c AS (SELECT id, nextval('s') AS x FROM a) UPDATE b SET (g, w) = (SELECT id, x FROM c LIMIT 1) RETURNING g, w
+WITH c AS (SELECT nextval('s') AS x FROM a WHERE id = 2) SELECT (SELECT x FROM c LIMIT 1) FROM c LIMIT 1

@@ -24,13 +24,17 @@ class _Demand(Enum):
     SOME = "some"
 
 
-def refuse_partial_reading(table: nodes.CommonTable, statement: object) -> None:
-    """Raise an error for a table of WITH that will be computed whole, if no use of it needs all rows."""
-    if _demand_for(table, statement) is _Demand.SOME:
-        raise unsupported(
-            f'reading only some rows of "{table.name}", which has a function with effects, in this way',
-            "select the rows first, and call the function in the outer query",
-        )
+def is_partly_read(table: nodes.CommonTable, statement: object) -> bool:
+    """Return whether no use of a table of WITH needs all its rows."""
+    return _demand_for(table, statement) is _Demand.SOME
+
+
+def partial_reading(table: nodes.CommonTable) -> Exception:
+    """Return the error for such a table that would be computed whole."""
+    return unsupported(
+        f'reading only some rows of "{table.name}", which has a function with effects, in this way',
+        "select the rows first, and call the function in the outer query",
+    )
 
 
 def _demand_for(table: nodes.CommonTable, statement: object) -> _Demand | None:
@@ -60,13 +64,17 @@ def _demands(node: object, demand: _Demand, table: nodes.CommonTable, statement:
             optional = [others]
         case nodes.Quantified(_, left, nodes.Subquery(query, "value")):
             certain = [left, query]
+            demand = _Demand.ALL  # for IN, PostgreSQL makes a hash table of all rows
             if not node.is_membership or _names_outer_table(query):
                 demand = _Demand.SOME
+        case nodes.Join(nodes.FromItem(str(one)), nodes.FromItem(str(other))) if folded(one) == folded(other):
+            if node.using or _equates_tables(node.condition):
+                demand = _Demand.ALL
         case nodes.Subquery(query, "exists"):
             certain = [query.common, query.body]  # its order is ignored
             if _has_aggregate(query.body):
                 demand = _Demand.ALL
-            elif not _is_join(query):
+            elif not (isinstance(query.body, nodes.Select) and _equates_tables(query.body.where)):
                 demand = _Demand.SOME
         case nodes.Select(where=nodes.Constant(False)):
             demand = _Demand.SOME
@@ -105,13 +113,12 @@ def _names_outer_table(query: nodes.Query) -> bool:
     return any(isinstance(one, nodes.Reference) and one.table not in ("", *own) for one in walk(query))
 
 
-def _is_join(query: nodes.Query) -> bool:
-    """Return whether EXISTS compares two tables for equality, which PostgreSQL does with a hash table of all rows."""
-    if isinstance(query.body, nodes.Select) and query.body.where:
-        for condition in nodes.conjuncts_of(query.body.where):
-            match condition:
-                case nodes.Operation("=", [nodes.Reference(first), nodes.Reference(second)]) if first != second:
-                    return True
+def _equates_tables(condition: nodes.Term | None) -> bool:
+    """Return whether two tables may be compared for equality, which PostgreSQL does with a hash table of all rows."""
+    for part in nodes.conjuncts_of(condition) if condition else ():
+        match part:
+            case nodes.Operation("=", [nodes.Reference(one), nodes.Reference(other)]) if one != other or not one:
+                return True
     return False
 
 

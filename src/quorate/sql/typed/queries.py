@@ -4,7 +4,7 @@ import itertools
 from collections.abc import Callable
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.early_ends import has_bounded_numbers, refuse_partial_reading
+from quorate.sql.typed.early_ends import has_bounded_numbers, is_partly_read, partial_reading
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.fast.clauses import fast_order
 from quorate.sql.typed.operands import Value, unified
@@ -86,18 +86,34 @@ def compile_common(
         declare((rows := compile_query(table.query, scope, declare if table.may_recurse else None)).columns)
         is_recursive = table.may_recurse and _uses_of(table, table.query)
         is_read_once = bool(rows.volatility and query and _is_read_once(table, query, scope))
-        if Role.EFFECT in rows.volatility and not (is_read_once or rows.has_one_row):
-            refuse_partial_reading(table, _statement_around(table, query, scope.unit))
+        statement = query
+        runs_all_effects = Role.EFFECT in rows.volatility and not (is_read_once or rows.has_one_row)
+        if runs_all_effects and is_partly_read(table, _statement_around(table, query, scope.unit)):
+            statement = query or _reads_of_write(scope.unit.tree)
+            if statement is None or not _is_read_once(table, statement, scope):
+                raise partial_reading(table)
+            is_read_once = True
         if not rows.volatility:
             texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
         elif is_recursive:  # it may be endless
             texts.append(f"{alias} AS ({rows.text()})")
-        elif query is not None and is_read_once:  # only the rows that are read are computed
-            scope.unit.facts.note_mark(_uses_of(table, query)[0], Mark(rows.volatility))
+        elif statement is not None and is_read_once:  # only the rows that are read are computed
+            scope.unit.facts.note_mark(_uses_of(table, statement)[0], Mark(rows.volatility))
             texts.append(f"{alias} AS ({rows.subquery()})")
         else:
             texts.append(f"{alias} AS MATERIALIZED ({rows.text()})")
     return f"WITH {', '.join(texts)} ", scope
+
+
+def _reads_of_write(change: object) -> nodes.Query | None:
+    """Return a query that reads the tables of WITH as a write does. Its later clauses may be separate statements."""
+    if not isinstance(change, nodes.Change):
+        return None
+    if any(isinstance(one, nodes.FromItem) for one in walk([change.conflicts, change.returning])):
+        return None
+    origin = nodes.FromItem(change.rows) if change.rows else change.origin
+    items = [(term, "") for _, term in change.assignments]
+    return nodes.Query(nodes.Select(items, origin or change.target, where=change.where), change.common)
 
 
 def _statement_around(table: nodes.CommonTable, query: nodes.Query | None, unit: Unit) -> object:

@@ -16,7 +16,7 @@ from quorate.sql.typed.sorting import QueryKey, compile_key, first_of_each, sort
 from quorate.sql.typed.sources import compile_origin
 from quorate.sql.typed.stages import Stages, from_clause
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.terms import compile_filter, row_count
+from quorate.sql.typed.terms import compile_filter, names_one_row, row_count
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlvalues import INT8, sql_error
 
@@ -44,6 +44,8 @@ def compile_select(select: nodes.Select, query: nodes.Query, outer: Scope) -> Ro
     outer.unit.outputs[id(select)] = clauses.outputs
     outer.unit.partitions[id(select)] = clauses.partitions()
     has_one_row = not (select.origin or select.group) or (clauses.is_grouped and not select.group)
+    if select.where and Role.EFFECT in clauses.facts.roles:
+        has_one_row = has_one_row or names_one_row(select.where, clauses.scope)
     has_one_row = has_one_row and not clauses.scope.sets
     if outer.unit.has_fast_forms:
         clauses.use_fast_forms()
