@@ -54,6 +54,20 @@ def test_it_needs_a_cluster_to_which_no_old_node_can_return(node):
             node.open(dialect="postgresql", isolation_level=None).execute(SCHEMA)
 
 
+def test_an_import_needs_such_a_cluster_too(node, tmp_path):
+    with (
+        quorate.sync.open(":memory:") as db,
+        closing(quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)) as sql,
+    ):
+        quorate.sql.export_file(sql.execute(SCHEMA).connection, tmp_path / "app.db")
+    for tree in (node.previous, ROOT):
+        node.start(tree)
+        target = node.open(isolation_level=None)
+        with pytest.raises(sqlite3.OperationalError, match="needs cluster format 5"):
+            quorate.sql.import_file(target, tmp_path / "app.db")
+        assert target.execute("SELECT * FROM sqlite_schema").fetchall() == []
+
+
 def test_a_stored_database_opens_with_its_triggers():
     """The fixture has all keys of a database after SCHEMA."""
     stored = msgspec.msgpack.decode(lzma.decompress((HERE / "sql-database-3.xz").read_bytes()))

@@ -11,7 +11,8 @@ from typing import Any, Final
 import apsw
 
 from quorate.api import parse_isolation
-from quorate.common.sql_errors import ProgrammingError
+from quorate.common.commands import needs_format
+from quorate.common.sql_errors import OperationalError, ProgrammingError
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
@@ -27,7 +28,7 @@ from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
-from quorate.sqlcore import SQLITE, split_script
+from quorate.sqlcore import SQLITE, formats, split_script
 from quorate.workers.app import App
 
 # For statements that SQLite has marked as not read-only.
@@ -409,6 +410,17 @@ class Database(Connection):
         with self._using():
             self._confirm_base()
             self._file.reads.is_repeatable = False
+
+    def _before_copy_of(self, source: apsw.Connection, name: str) -> None:
+        try:
+            mark = source.pragma("application_id", schema=name)
+        except apsw.Error:  # the copy waits for a lock, and reports anything else in the words of sqlite3
+            return
+        try:
+            if mark == formats.EXTENDED_MARK and self._file.session.cluster_format() < 5:
+                raise OperationalError(needs_format("a database of SQL format 3", 5).text)
+        except QuorateError as cause:
+            raise to_sqlite(cause) from None
 
     def blobopen(self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main") -> Any:
         """Open one value, to read or write it in pieces."""

@@ -10,12 +10,12 @@ from quorate.client import fork_count
 from quorate.kernel.errors import Refused, UsageError
 from quorate.sql.databases.attendance import Attendance
 from quorate.sql.databases.conflicts import ConnectionConflicts
-from quorate.sql.databases.keys import Step, Write
+from quorate.sql.databases.keys import Step, Write, repeated
 from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.store import Store, store_of
 from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Ticket
-from quorate.sqlcore import Changes, Head, View
+from quorate.sqlcore import Changes, Head, View, messages
 
 T = TypeVar("T")
 
@@ -65,6 +65,11 @@ class Session:
         self.attendance.replace(None)
         self.attendance.presence = self.store.presence
         self._read_ahead.pages = self.store.pages
+
+    def cluster_format(self) -> int:
+        """Ask for the format of the cluster, which must be at least 4."""
+        request = repeated(self.store.pages.db, lambda: self.store.presence.ask(messages.Heartbeat([])))
+        return messages.HEARTBEAT_ANSWERS.decode(self.runner.run(request)).cluster_format
 
     def read_view(self) -> View:
         """Return the state for a transaction that begins."""

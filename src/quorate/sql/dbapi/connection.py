@@ -325,9 +325,13 @@ class Connection(BaseConnection):
             self._before_reading_pages()
             if isinstance(target, Connection):
                 with target._using() as other:
+                    target._before_copy_of(engine, name)
                     backup.copy(engine, name, other, pages, progress, sleep)
             else:
                 backup.copy_to_sqlite3(engine, name, target, pages, progress, sleep)
+
+    def _before_copy_of(self, source: apsw.Connection, name: str) -> None:
+        """Raise an error if this connection cannot store a database. A local one can store any."""
 
     def iterdump(self, **options: Any) -> Any:
         """Yield the statements that would create this database again."""

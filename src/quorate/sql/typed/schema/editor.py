@@ -14,7 +14,6 @@ import apsw
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
-from quorate.sql.databases.keys import repeated
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.later_forms import form_of_format_3
@@ -208,14 +207,9 @@ class Editor:
         if self.query("PRAGMA main.application_id") == [(formats.EXTENDED_MARK,)]:
             return
         # Earlier nodes cannot read it either, so none of them may remain or return.
-        if self.guarded(self._cluster_format) < 5:
+        if self.guarded(self.tx.space.session.cluster_format) < 5:
             raise sql_error("55000", needs_format(what, 5).text)
         self.run(f"PRAGMA main.application_id = {formats.EXTENDED_MARK}")
-
-    def _cluster_format(self) -> int:
-        session = self.tx.space.session
-        request = repeated(session.store.pages.db, lambda: session.store.presence.ask(messages.Heartbeat([])))
-        return messages.HEARTBEAT_ANSWERS.decode(session.runner.run(request)).cluster_format
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
