@@ -16,6 +16,8 @@ PACK: Final = "quorate_pack"
 """Returns its arguments as one value, in MessagePack."""
 GUARD: Final = "quorate_guard"
 """Takes the name of a guard, and whether its trigger fires for that event. It fails if the trigger would be skipped."""
+VIEW_GUARD: Final = "quorate_view_guard"
+"""Fails for a write to a materialized view that the compiler has not seen, except that of a refresh."""
 DEPTH: Final = "pg_trigger_depth"
 
 _log = logging.getLogger("quorate.sql")
@@ -33,6 +35,7 @@ class RoutineState:
         self.open_guards: set[str] = set()
         # The last generated id of each table whose row is still in its BEFORE triggers.
         self.reserved_ids: dict[str, int] = {}
+        self.is_refreshing = False
         self.call_depth = 0
         self.trigger_depth = 0
         # Each gets what RAISE NOTICE, INFO and WARNING say.
@@ -41,6 +44,7 @@ class RoutineState:
             CALL: self._call,
             PACK: lambda *values: msgpack.encode(values),
             GUARD: self._guard,
+            VIEW_GUARD: self._guard_view,
         }
         for name, function in functions.items():
             flags = apsw.SQLITE_DIRECTONLY if name in (CALL, PACK) else apsw.SQLITE_INNOCUOUS
@@ -72,3 +76,7 @@ class RoutineState:
                 "this write reaches a table whose triggers call functions, and cannot run them; use a connection "
                 'with dialect="postgresql", and do not write that table from a trigger with BEGIN and END',
             )
+
+    def _guard_view(self) -> None:
+        if not (self.is_refreshing or self._is_typed_statement()):
+            raise sql_error("42809", 'cannot change a materialized view; refresh it with dialect="postgresql"')

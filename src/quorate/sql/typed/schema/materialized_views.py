@@ -5,10 +5,14 @@ its transaction. Readers see the earlier rows until that commits, so CONCURRENTL
 """
 
 from functools import partial
+from itertools import count
+from typing import Any
 
 from msgspec.structs import replace
 
 from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.typed.routines.model import ROW_EVENTS
+from quorate.sql.typed.routines.state import VIEW_GUARD
 from quorate.sql.typed.schema import tables, views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.editor import Editor
@@ -16,7 +20,7 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.table_locks import lock_out_writers
-from quorate.sqlcore import folded, quoted
+from quorate.sqlcore import folded, formats, quoted
 from quorate.sqlvalues import sql_error
 
 
@@ -52,6 +56,16 @@ def create_materialized(editor: Editor, parser: DefinitionParser) -> None:
     tables.add_table(editor, TableDefinition(name, columns=tables.columns_for(editor, query, columns)), [], "")
     if wants_data:
         _fill(editor, name)
+    _add_guards(editor, name)
+
+
+def _add_guards(editor: Editor, name: str) -> None:
+    """Stop the writes of connections without the dialect. The guards keep their names when the view is renamed."""
+    taken = {one.name for one in editor.catalog.entries}
+    for event in ROW_EVENTS:
+        guards = (f"{formats.GUARD_PREFIX}view_{number}_{event}" for number in count())
+        guard = next(one for one in guards if one not in taken)
+        editor.run(f"CREATE TRIGGER {guard} BEFORE {event.upper()} ON {quoted(name)} BEGIN SELECT {VIEW_GUARD}(); END")
 
 
 def _fill(editor: Editor, name: str) -> None:
@@ -75,13 +89,20 @@ def refresh(editor: Editor, parser: DefinitionParser) -> None:
         raise sql_error("0A000", f'"{name}" is not a materialized view')
     if is_concurrent:
         _check_concurrent(table, wants_data=wants_data)
-    editor.site.run(f"DELETE FROM {quoted(name)}")
-    if wants_data:
-        _fill(editor, name)
+    functions: Any = editor.site.driver.companion
+    state = functions.routines
+    state.is_refreshing = True
+    try:
+        editor.site.run(f"DELETE FROM {quoted(name)}")
+        if wants_data:
+            _fill(editor, name)
+    finally:
+        state.is_refreshing = False
     if wants_data != table.is_populated:
         editor.lock(name)
         view = replace(editor.find(QUERY_PREFIX + name, "view"), is_populated=wants_data)
         editor.rewrite(view.name, with_note(editor.catalog.by_name[folded(view.name)].sql, view.name, view))
+        views.refuse_unpopulated_in_triggers(editor)
 
 
 def _check_concurrent(table: TableDefinition, *, wants_data: bool) -> None:

@@ -135,6 +135,7 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
             )
         editor.rewrite(old.name, f"CREATE VIEW {text}")
         follow_whole_rows(editor, old.name)
+        refuse_unpopulated_in_triggers(editor)
     else:
         editor.require_free(name)
         editor.run(f"CREATE {'TEMP ' * is_temporary}VIEW {text}")
@@ -171,6 +172,24 @@ def create_trigger(editor: Editor, parser: DefinitionParser, *, is_temporary: bo
     parser.place = parser.words.index("")
     text = editor.storable(_trigger_text(editor, TableDefinition(name, "trigger", query=parser.source(start))))
     editor.run(f"CREATE {'TEMP ' * is_temporary}TRIGGER {may_exist} {text}")
+    refuse_unpopulated_in_triggers(editor)
+
+
+def refuse_unpopulated_in_triggers(editor: Editor) -> None:
+    """Raise an error if a trigger in SQLite's syntax uses a materialized view without data. It would seem empty."""
+    for entry in editor.catalog.entries:
+        if entry.kind != "view" or not entry.name.startswith(QUERY_PREFIX):
+            continue
+        if editor.find(entry.name, "view").is_populated:
+            continue
+        names = [entry.name.removeprefix(QUERY_PREFIX)]
+        for name in names:
+            for user in users_of(editor, name):
+                if user.kind == "trigger":
+                    what = f'WITH NO DATA for {_described(entry)}, which the trigger "{user.name}" uses,'
+                    raise unsupported(what, "keep the view populated, or use a trigger function")
+                if user.name not in names:
+                    names.append(user.name)
 
 
 def users_of(editor: Editor, table: str, column: str = "") -> list[SchemaEntry]:
