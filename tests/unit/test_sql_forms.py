@@ -110,3 +110,19 @@ def test_an_analysis_runs_the_statement_once_and_counts_its_rows(sql):
 def test_an_application_keeps_its_own_function_with_a_name_of_hstore(sql):
     sql.create_function("slice", 2, lambda text, length: text[:length])
     assert sql.execute("SELECT slice('abc', 2), slice('a=>1'::hstore, '{b}')").fetchone() == ("ab", "")
+
+
+@pytest.mark.parametrize(("table", "column"), [("quorate_sequences", "name"), ("Quorate_terms_0_words", "term")])
+@pytest.mark.parametrize(
+    "write", ["INSERT INTO {} ({}) VALUES ('a')", "UPDATE {} SET {} = 'a'", "DELETE FROM public.{}", "TRUNCATE {}"]
+)
+def test_an_internal_table_cannot_be_written(sql, table, column, write):
+    sql.execute("CREATE SEQUENCE s; CREATE INDEX words ON t USING gin (to_tsvector('simple', object))")
+    with pytest.raises(sqlite3.Error, match="is an internal table") as caught:
+        sql.execute(write.format(table, column))
+    assert caught.value.sqlstate == "42501"
+
+
+@pytest.mark.parametrize("table", ["quorate_tickets", "quorate_terms_of_use", "quorate_sequences_2"])
+def test_a_table_of_the_application_may_have_a_similar_name(sql, table):
+    assert sql.execute(f"CREATE TABLE {table} (n int); INSERT INTO {table} VALUES (1) RETURNING n").fetchall() == [(1,)]

@@ -1,9 +1,10 @@
 """Compiles INSERT, UPDATE and DELETE."""
 
+import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.sql.typed import nodes
+from quorate.sql.typed import nodes, sequences
 from quorate.sql.typed.fast.casts import fast_assigned
 from quorate.sql.typed.fast.columns import table_source
 from quorate.sql.typed.namespaces import Source
@@ -19,9 +20,10 @@ from quorate.sql.typed.spelled_json import unless_unchanged
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import ROWID_NAMES, folded, quoted
+from quorate.sqlcore import ROWID_NAMES, TERMS_PREFIX, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
 
+_INTERNAL_TABLE: Final = re.compile(rf"{sequences.TABLE}|{TERMS_PREFIX}\d+_.+")
 _DEFAULT: Final = nodes.Operation("default", [])
 
 
@@ -47,9 +49,16 @@ class CompiledChange(NamedTuple):
     steps: StepPlan | None
 
 
+def refuse_internal_table(name: str, *, is_typed: bool) -> None:
+    """Raise an error for a write to the table of the sequences, or to one with the terms of an index."""
+    if not is_typed and _INTERNAL_TABLE.fullmatch(name):
+        raise sql_error("42501", f'permission denied: "{name}" is an internal table, which can only be read')
+
+
 def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> CompiledChange:
     """Compile a statement."""
     table, name = stored_table(change.target, outer)
+    refuse_internal_table(table.name, is_typed=table.is_typed)
     if table.is_materialized:
         raise sql_error("42809", f'cannot change materialized view "{table.name}"')
     skipped = _skipped_exclusions(change, table)

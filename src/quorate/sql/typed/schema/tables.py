@@ -6,6 +6,7 @@ from typing import Final
 import apsw
 from msgspec.structs import replace
 
+from quorate.sql.typed.changes import refuse_internal_table
 from quorate.sql.typed.routines.trigger_definitions import refuse_pending_events
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import typed_column
@@ -214,6 +215,8 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
         editor.lock(*(one.name for one in children))
         tables |= {folded(one.name): one for one in children}
     editor.refuse_materialized(*names)
+    for table in tables.values():
+        refuse_internal_table(table.name, is_typed=table.is_typed)
     triggered = [name for name in tables if editor.catalog.routines.on_table(name)]
     for name in triggered:
         refuse_pending_events(editor, name)
