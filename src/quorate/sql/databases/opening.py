@@ -1,5 +1,6 @@
 """Opens, lists and drops databases."""
 
+import asyncio
 import functools
 import math
 from collections.abc import Callable, Coroutine
@@ -18,7 +19,7 @@ from quorate.api import (
     shared_client,
 )
 from quorate.kernel import TimeSpan, parse_span
-from quorate.kernel.errors import OperationError, UsageError
+from quorate.kernel.errors import OperationError, Unreachable, UsageError
 from quorate.services import attempts
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions, checked_timeout
 from quorate.sql.concurrent.participant import RowParticipant
@@ -105,6 +106,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     timeout: TimeSpan | None = None,
     statement_timeout: TimeSpan | None = None,
     idle_timeout: TimeSpan | None = None,
+    connect_timeout: TimeSpan = 0,
     detect_types: int = 0,
     isolation_level: str | None = "",
     check_same_thread: bool = True,
@@ -128,6 +130,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         timeout: Time for which a statement waits for a lock: 30 s, or 5 s without `isolation`. A handler has no limit.
         statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql-transactions.md for defaults.
         idle_timeout: Time that a transaction may stay open between statements; 0 for no limit.
+        connect_timeout: Time for a client's first request for this database; 0 leaves only the client's own limits.
         factory: A subclass of `Database`.
         cache_bytes: Sets the size of the cache that all databases of the client share. It begins as 64 MiB.
     """
@@ -151,7 +154,7 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         return _in_dialect(JoinedDatabase(owner, isolation, **options), dialect, collation)
     options["cached_statements"] = cached_statements
     if not store.is_checked:
-        place.run(store.check())
+        place.run(_check_within(store, parse_span(connect_timeout, "connect_timeout")))
     session = (
         Session(place.runner, store, timeout) if driven is None else PinnedSession(place.runner, store, timeout, driven)
     )
@@ -159,6 +162,17 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     if isinstance(source, App):
         opened._app = source
     return _in_dialect(opened, dialect, collation)
+
+
+async def _check_within(store: Store, timeout_s: float) -> None:
+    if timeout_s <= 0:
+        await store.check()
+        return
+    try:
+        async with asyncio.timeout(timeout_s):
+            await store.check()
+    except TimeoutError:
+        raise Unreachable(f"connection timeout expired: the cluster did not answer within {timeout_s:g} s") from None
 
 
 def _limits(

@@ -18,12 +18,12 @@ _OF_URL: Final = {
     "sslkey": "key",
 }
 _OF_CONNECTION: Final = (
-    *("isolation", "timeout", "statement_timeout", "idle_timeout"),
+    *("isolation", "timeout", "connect_timeout", "statement_timeout", "idle_timeout"),
     *("collation", "cache_bytes", "cached_statements"),
 )
 # They tune psycopg's connections. Here all connections of a process share one client, which finds the leader itself.
 _WITHOUT_EFFECT: Final = re.compile(
-    r"connect_timeout|keepalives\w*|load_balance_hosts|prepare_threshold|target_session_attrs|tcp_user_timeout"
+    r"keepalives\w*|load_balance_hosts|prepare_threshold|target_session_attrs|tcp_user_timeout"
 )
 _NOT_DEMANDED: Final = ("disable", "allow", "prefer")
 _WORD: Final = re.compile(r"(?:\\.|[^\s\\])++")
@@ -75,6 +75,15 @@ def _settings_in(text: str) -> dict[str, str]:
     return found
 
 
+def _connect_timeout_s(given: Any) -> int:
+    """As in psycopg, a limit is at least 2 s, and a number below 1 sets none."""
+    try:
+        seconds = int(float(given))
+    except (TypeError, ValueError, OverflowError):
+        raise UsageError(f"connect_timeout must be a number of seconds, got {given!r}") from None
+    return max(seconds, 2) if seconds > 0 else 0
+
+
 def session_options(source: object, options: Mapping[str, Any]) -> SessionOptions:
     """Read the options that `with_client_options` leaves. Raise UsageError for one that cannot be honoured."""
     rest = {name: value for name, value in options.items() if value is not None and not _WITHOUT_EFFECT.fullmatch(name)}
@@ -94,5 +103,7 @@ def session_options(source: object, options: Mapping[str, Any]) -> SessionOption
     if (collation := rest.get("collation", "C")) != "C":
         raise UsageError(f"collation must be 'C' for the order of bytes, or be left out, got {collation!r}")
     keywords: dict[str, Any] = {name: rest[name] for name in _OF_CONNECTION if name in rest}
+    if "connect_timeout" in keywords:
+        keywords["connect_timeout"] = _connect_timeout_s(keywords["connect_timeout"])
     texts = {name: value for name, value in keywords.items() if isinstance(value, str)}
     return SessionOptions(keywords | connection_options(f"?{urlencode(texts)}"), settings)
