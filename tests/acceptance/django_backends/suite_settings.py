@@ -6,9 +6,11 @@ DIRECTORY = os.environ["SUITE_DIRECTORY"]
 
 
 def database(name):
+    options = {"vendor": vendor} if (vendor := os.environ["SUITE_VENDOR"]) else {}
     return {
         "ENGINE": os.environ["SUITE_ENGINE"],
         "NAME": f"quorate:///{name}?directory={DIRECTORY}/data",
+        "OPTIONS": options,
     }
 
 

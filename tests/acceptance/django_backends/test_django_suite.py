@@ -15,6 +15,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
 OLD, NEW = "quorate.django.db", "quorate.django.postgresql"
+# The earlier name of NEW. At least as many tests pass on it.
+RELEASED = "quorate.django"
 POSTGRES = "aggregates array bulk_update constraints functions hstore indexes operations search trigram unaccent"
 # The labels of Django's tests, and how many of them pass on each engine.
 PARTS = {
@@ -52,6 +54,7 @@ PARTS = {
     "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 403}),
 }
 RUNS = [(engine, part) for part, (_, counts) in PARTS.items() for engine in counts]
+RUNS += [(RELEASED, part) for engine, part in RUNS if engine == NEW]
 
 
 @pytest.mark.parametrize(("engine", "part"), RUNS)
@@ -62,6 +65,8 @@ def test_only_known_tests_of_django_fail(engine, part, tmp_path):
         "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
         "SUITE_DIRECTORY": str(tmp_path),
         "SUITE_ENGINE": engine,
+        # The tests ask the vendor which answers to expect. The SQL of the ORM does not depend on this option.
+        "SUITE_VENDOR": "postgresql" if engine == RELEASED else "",
         "TMPDIR": str(tmp_path),
     }
     command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]
@@ -69,4 +74,4 @@ def test_only_known_tests_of_django_fail(engine, part, tmp_path):
     subprocess.run(command, cwd=source / "tests", env=environment, timeout=3_000, check=False)
 
     results = json.loads((tmp_path / "results.json").read_text())
-    check_results(results, HERE / f"{engine}.txt", passed_count_min=counts[engine])
+    check_results(results, HERE / f"{engine}.txt", passed_count_min=counts[NEW if engine == RELEASED else engine])

@@ -9,7 +9,9 @@ from sqlalchemy.dialects import registry
 
 from quorate.sql.alchemy.engines import QuorateDialect
 
-BACKEND = sys.argv[1]
+# The scheme "quorate" is the earlier dialect for PostgreSQL.
+SCHEME = sys.argv[1]
+BACKEND = "sqlite" if SCHEME == "sqlite" else "postgresql"
 # What docs/sqlalchemy.md lists as missing, by the names that the suite has for it.
 MISSING = """schemas schema_create_delete cross_schema_fk_reflection default_schema_name_switch
     two_phase_transactions time_timezone fetch_ties hstore citext range_types multirange_types"""
@@ -41,5 +43,10 @@ def load_provisioning(_dialect):
 
 QuorateDialect.load_provisioning = classmethod(load_provisioning)
 # The suite chooses its set-up and its tests by the first word of the URL.
-registry.register("postgresql.quorate_async", "quorate.sql.alchemy.postgresql", "AsyncPostgresqlDialect")
+if SCHEME == "quorate":
+    MISSING += " materialized_views"
+    registry.register("postgresql.quorate", "quorate.sql.alchemy.older.concurrent", "ConcurrentDialect")
+    registry.register("postgresql.quorate_async", "quorate.sql.alchemy.older.concurrent", "AsyncConcurrentDialect")
+else:
+    registry.register("postgresql.quorate_async", "quorate.sql.alchemy.postgresql", "AsyncPostgresqlDialect")
 sys.exit(pytest.main(sys.argv[2:], plugins=[MissingFeatures()] if BACKEND == "postgresql" else []))

@@ -36,12 +36,13 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("driver", ["quorate", "quorate_async"])
-@pytest.mark.parametrize("backend", ["postgresql", "sqlite"])
-def test_only_known_tests_of_sqlalchemy_fail(driver: str, backend: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("scheme", ["postgresql", "quorate", "sqlite"])
+def test_only_known_tests_of_sqlalchemy_fail(driver: str, scheme: str, tmp_path: Path) -> None:
+    backend = "sqlite" if scheme == "sqlite" else "postgresql"
     assert SDIST[0] == f"sqlalchemy=={version('sqlalchemy')}", "take the hash of the sdist from requirements.lock"
     suite, report = from_index(*SDIST, sdist=True, is_isolated=True), tmp_path / "report.xml"
     # With -s, the suite uses the installed package.
-    command = [sys.executable, "-s", HERE / "alchemy_suite.py", backend, suite / "test/dialect/test_suite.py", "-qq"]
+    command = [sys.executable, "-s", HERE / "alchemy_suite.py", scheme, suite / "test/dialect/test_suite.py", "-qq"]
     command += [
         f"--dburi={backend}+{driver}:///suite?directory=:memory:",
         f"--junitxml={report}",
