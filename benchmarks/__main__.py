@@ -367,7 +367,6 @@ def second_year(
     port: Annotated[int, typer.Option(help="Quorate's port on 127.0.0.1. PostgreSQL's is 20 higher.")] = 22000,
     url_options: Annotated[str, typer.Option(help="Such as ?cache_bytes=16000000.")] = "",
     patience: Annotated[float, typer.Option(min=1, help="Seconds after which an operation fails.")] = 600,
-    analyze: Annotated[bool, typer.Option(help="Run ANALYZE on Quorate first.")] = False,
 ) -> None:
     """Compare the cost and the answers of 41 operations of a Django shop with PostgreSQL's. Linux."""
     from benchmarks.second_year.web import set_up_django
@@ -378,7 +377,7 @@ def second_year(
     if not chosen(only):
         raise typer.BadParameter(f"no operation matches {only!r} (known: {', '.join(chosen(''))})")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    if not compare(Options(only, beside, keep, port, url_options, patience, analyze), typer.echo):
+    if not compare(Options(only, beside, keep, port, url_options, patience), typer.echo):
         raise typer.Exit(1)
 
 

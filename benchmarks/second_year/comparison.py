@@ -28,7 +28,6 @@ class Options(NamedTuple):
     port: int
     url_options: str
     patience_s: float
-    should_analyze: bool
 
 
 class _Cost(NamedTuple):
@@ -49,9 +48,6 @@ def compare(options: Options, echo: Callable[[str], None]) -> bool:
         scratch.chmod(0o755)
         ours = stack.enter_context(Quorate(options.port, scratch, options.url_options).loaded(options.keep))
         theirs = stack.enter_context(PostgreSQL(options.port + 20, scratch).loaded(options.keep))
-        if options.should_analyze:
-            with ours.web() as web:
-                web.call(sql, "ANALYZE")
         if options.beside == "site":
             error_counts = [_print_waits(server, options, echo) for server in (ours, theirs)]
             return not any(error_counts)

@@ -17,6 +17,7 @@ from quorate.client import fork_count
 from quorate.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits
+from quorate.sql.concurrent.estimates import Estimates
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.item_batches import ItemBatches
 from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
@@ -86,6 +87,7 @@ class Driver:
         # What SET has said, once that is committed. See `RowTransaction.settings`.
         self.settings: dict[str, str | None] = {}
         self.space = Workspace(engine, file, session)
+        self._estimates = Estimates(self.space)
         self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
         self.calls = ReadLog()
         self.idle_timeout_s = options.idle_timeout_s
@@ -315,11 +317,13 @@ class Driver:
         seen: SeenResult | None = None
         if tx is None and statement.reads_content:
             space.pin(current_head(space.session))
+            self._estimate_for(statement)
         elif tx is not None and tx.branch is not None:
             if statement.reads_content:
                 tx.maybe_lock_for(text if knows_tables else "", parameters if knows_tables else ())
         elif tx is not None and not tx.has_turn and (statement.reads_content or tx.level != READ_COMMITTED):
             self._show_for_query(tx, text if knows_tables else "", parameters)
+            self._estimate_for(statement)
             if tx.level != READ_COMMITTED and statement.reads_content:
                 space.check_schema()
                 seen = self.calls.add_query(text, parameters)
@@ -352,6 +356,10 @@ class Driver:
             return Outcome(rows, columns)
         space.pending.add(rest := PendingRows(cursor, space.file, self.clock, seen))
         return Outcome(rest.rows(rows), columns)
+
+    def _estimate_for(self, statement: Statement) -> None:
+        if self._estimates.want(statement.planned_tables, self.space.head, self.tx):
+            self._estimates.refresh()
 
     def _show_for_query(self, tx: RowTransaction, text: str, parameters: Any) -> None:
         """A move replays the log, so a transaction that has one stays where it is while its tables are unchanged."""
@@ -396,6 +404,9 @@ class Driver:
                 # A first run on an older version would have its effects for rows that no longer match.
                 self.space.finish_queries()
                 tx.show_current()
+            if self._estimates.want(statement.planned_tables, self.space.session.store.latest[0], tx):
+                tx.show_recent()
+                self._estimates.refresh()
             locking = LockingStatement(tx, self.clock, text, items, statement.steps)
             try:
                 run = locking.execute()

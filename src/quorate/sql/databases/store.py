@@ -37,6 +37,8 @@ class Store:
         self.planner: tuple[bytes, Planner] | None = None
         # For typed connections: a `TypedSchema` for each source of hints.
         self.typed_schemas: dict[object, Any] = {}
+        # By table; see `concurrent/estimates.py`.
+        self.estimates: dict[str, Any] = {}
         self.presence = Presence(self.pages, self.writers.grants)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self

@@ -53,6 +53,7 @@ class Statement:
         "is_prepared",
         "is_readonly",
         "kind",
+        "planned_tables",
         "pragma",
         "reads_content",
         "shown",
@@ -79,6 +80,8 @@ class Statement:
         self.kind: object = None
         # Whether the rows that it reads decide effects which no rollback takes back, such as those of `nextval`.
         self.has_effects = False
+        # The tables whose statistics may decide its plan.
+        self.planned_tables: frozenset[str] = frozenset()
         self.steps: Steps | None = None
         self.is_prepared = False
         self.is_readonly = False

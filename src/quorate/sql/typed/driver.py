@@ -391,6 +391,7 @@ class TypedDriver:
         if len(given) == 1 and (short := inlined(statement.text, given[0]))[1] is not given[0]:
             statement, given = Statement(self._space.engine, short[0]), [short[1]]
             statement.has_effects = prepared.statement.has_effects
+            statement.planned_tables = prepared.statement.planned_tables
         if prepared.steps is not None:
             statement = SteppedWrite(self.driver, prepared.steps, schema.links, items[0]).added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)

@@ -17,6 +17,7 @@ from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
@@ -251,6 +252,7 @@ class TypedSchema:
         if routines is not None and not parsed.explanation:
             one.routines = routines
             one.statement.reads_content = routines.reads_content
+        (one.source or one).statement.planned_tables = planned_tables(parsed.tree, self.catalog)
         one.decimals = decimals
         one.spelled = spelled_parameters(parsed.tree, self.catalog)
         self._make_room(len((one.source or one).statement.text))
