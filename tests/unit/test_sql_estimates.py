@@ -118,6 +118,13 @@ def test_a_serializable_transaction_keeps_the_plans_that_it_has_used(sql, sampli
     assert is_cheap(sql)
 
 
+@pytest.mark.parametrize("value", ["NULL", "1"])
+def test_an_index_with_a_single_value_still_serves_lookups(sql, value):
+    sql.execute(f"ALTER TABLE t ADD parent int DEFAULT {value}; CREATE INDEX by_parent ON t (parent)")
+    plan = sql.execute("EXPLAIN SELECT (SELECT sum(placed) FROM t AS child WHERE parent = t.id) FROM t").fetchall()
+    assert "by_parent (parent=?)" in str(plan)
+
+
 def test_an_open_cursor_keeps_its_rows(sql):
     cursor = sql.execute("SELECT id FROM t")
     assert sql.execute(NEWEST, [1]).fetchall()[0][0] == 3999

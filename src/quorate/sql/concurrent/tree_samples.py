@@ -21,6 +21,7 @@ _CHANGE_COUNT: Final = 8
 # A tiny table may grow within a transaction. It is described so that its indexes still look better than a scan.
 _ROW_COUNT_MIN: Final = 200
 _TINY_REPEAT_COUNT_MAX: Final = 10
+_NULL: Final = (0, b"")
 # By serial type, up to those of blobs and texts.
 _VALUE_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 
@@ -125,7 +126,11 @@ class TreeSample:
             repeats.append(repeat)
         if self.row_count < _ROW_COUNT_MIN:
             return _listed([_ROW_COUNT_MIN, *(min(one, _TINY_REPEAT_COUNT_MAX) for one in repeats)]), []
-        return _listed([self.row_count, *repeats]), self._samples(entries, repeats)
+        # These figures serve joins and foreign keys. They never look for NULL, and often for a value that no row has.
+        # So even an index with a single value must look better than a scan. The samples tell of common values.
+        filled_share = sum(1 for one in entries if one.values[0] != _NULL) / len(entries)
+        found_counts = [max(1, min(round(one * filled_share), self.row_count // 5)) for one in repeats]
+        return _listed([self.row_count, *found_counts]), self._samples(entries, repeats)
 
     def _distinct_count(self, width: int) -> float:
         """Each level gives a lower bound. Long runs of a value show on the upper ones, and short runs in the leaves."""
