@@ -51,6 +51,8 @@ def commit(tx: RowTransaction) -> None:
         except Unexpected:  # after an election, another transaction may get the lock too
             if not left_count:
                 raise
+    if tx.branch is not None:
+        space.file.keep_schema(version.head)
     session.store.latest = (version.head, session.store.presence.now())
     session.store.note_commit(session.runner.call_soon)
 

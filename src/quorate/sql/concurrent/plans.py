@@ -95,7 +95,7 @@ class Planner:
         self.keys = RowKeys(self.schema)
         # Table → the id after the last one that this client has got.
         self.likely_ids: dict[str, int] = {}
-        self._by_root = {one.root_page: self.schema.stored_table(one.table) for one in self.schema.entries.values()}
+        self._by_root = {one.root_page: one.table for one in self.schema.entries.values()}
         self._known: dict[tuple[str, bool | None], Plan] = {}
         self._known_length = 0
 
@@ -129,7 +129,8 @@ class Planner:
             if (
                 code in ("OpenRead", "OpenWrite", "ReopenIdx")
                 and database == MAIN
-                and (name := self._by_root.get(root))
+                and root in self._by_root
+                and (name := self.schema.stored_table(self._by_root[root]))
             ):
                 table = self.schema.table(engine, name)
                 if name != "sqlite_sequence" or name in folded(text):

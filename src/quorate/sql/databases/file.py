@@ -221,6 +221,10 @@ class DatabaseFile(Plain):
         self._tag, self._schema, self._counter = top.tag, view.head.schema, self._counter + 2
         self._header = self._shown_header(top.header)
 
+    def keep_schema(self, head: Head) -> None:
+        """Note that a version has the schema which SQLite has just committed, so that it need not parse it again."""
+        self._schema = head.schema
+
     def forget_content(self) -> None:
         """Make SQLite and its modules drop what they have cached, at the next lock."""
         if self.level == apsw.SQLITE_LOCK_NONE:

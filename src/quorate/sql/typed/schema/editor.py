@@ -86,6 +86,7 @@ class Editor:
         first = site.catalog()
         self._text, self._hints = text, first.hints
         self._catalog: Catalog | None = first
+        self._first_schema = self.tx.space.head.schema
         self._is_temporary = False
 
     def guarded(self, work: Callable[[], T]) -> T:
@@ -128,10 +129,14 @@ class Editor:
     def catalog(self) -> Catalog:
         """The schema with the changes so far."""
         if self._catalog is None:
-            schemas = ["main"] if self.engine.db_filename("temp") is None else ["main", "temp"]
-            rows = self.query(" UNION ALL ".join(map(ENTRIES.format, schemas)))
-            self._catalog = Catalog(map(SchemaEntry._make, rows), self._hints)
+            self._catalog = Catalog(self.entries_where("1"), self._hints)
         return self._catalog
+
+    def entries_where(self, condition: str, *parameters: str) -> list[SchemaEntry]:
+        """Return some rows of `sqlite_schema`. That is far cheaper than a new `catalog` if there are many tables."""
+        schemas = ["main"] if self.engine.db_filename("temp") is None else ["main", "temp"]
+        parts = (f"{ENTRIES.format(schema)} WHERE {condition}" for schema in schemas)
+        return list(map(SchemaEntry._make, self.query(" UNION ALL ".join(parts), parameters)))
 
     def schema_of(self, name: str) -> str:
         """Return "temp" or "main"."""
@@ -152,11 +157,12 @@ class Editor:
             self.begin_temporary()
             return
         wanted = dict.fromkeys([*names, *(name + messages.REFERENCES for name in names), *keys], messages.WRITE)
-        if is_first := not tx.writes_pages:
-            self._catalog = None
-            if space.head.format < 2:  # fails while nodes may still return to a release without format 2
-                self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
+        is_first = not tx.writes_pages
+        if is_first and space.head.format < 2:  # fails while nodes may still return to a release without format 2
+            self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
         self.guarded(lambda: tx.lock_for_definition(wanted))
+        if is_first and space.head.schema != self._first_schema:
+            self._catalog = None
         if is_first and len(names) < len(tables):
             self.lock(*tables)
 

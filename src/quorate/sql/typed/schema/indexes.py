@@ -69,7 +69,8 @@ def _label(expression: str) -> str:
 
 def helpers_of(editor: Editor, index: str) -> list[SchemaEntry]:
     """Return the tables, indexes and triggers that belong to an index."""
-    return [one for one in editor.catalog.entries if (found := HELPER.fullmatch(one.name)) and found[1] == index]
+    candidates = (one for one in editor.catalog.entries if index in one.name)
+    return [one for one in candidates if (found := HELPER.fullmatch(one.name)) and found[1] == index]
 
 
 def find_index(editor: Editor, name: str) -> IndexDefinition:
@@ -90,9 +91,9 @@ def drop_index(editor: Editor, name: str, *, is_rebuilt: bool = False) -> None:
 
 def remove_lookups_from_triggers(editor: Editor) -> None:
     """Keep triggers, and the views that they read, from using terms. Those of the changed row may come later."""
-    catalog = editor.catalog
-    if not catalog.mentioning("pg_term_ranges", "view", "trigger"):
+    if not editor.entries_where("type IN ('view', 'trigger') AND sql GLOB '*pg_term_ranges*'"):
         return
+    catalog = editor.catalog
     users = [one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name)]
     for user in users:
         named = (catalog.by_name.get(name) for name in names_in(user))
