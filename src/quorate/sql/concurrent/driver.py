@@ -201,6 +201,7 @@ class Driver:
                     self.abandon(why)
             if self.tx is None:
                 self.space.clear()
+                self.space.file.engine_cache.note_idle(self.space.engine)
                 if self.companion is not None:
                     self.companion.end_transaction()
 
@@ -249,6 +250,8 @@ class Driver:
         space.temporary.exist = is_plain and connection._has_local_tables()
         if space.temporary.exist:
             is_plain = len(space.engine.db_names()) <= 2 and are_independent(space.schema_of("temp"))
+        if kind is not StatementKind.QUERY or statement.pragma:
+            space.file.engine_cache.shrink(space.engine)
         if kind is StatementKind.QUERY:
             return self._query(
                 statement, items[0], knows_tables=is_plain and not statement.pragma and statement.verb != "explain"
@@ -335,6 +338,8 @@ class Driver:
                     tx.note_result((messages.DATABASE,), repeat, seen)
         if statement.reads_content:
             space.check_schema()
+            if not statement.pragma:
+                space.file.engine_cache.enlarge(space.engine, space.head.size_bytes)
         if statement.pragma == "page_size":
             space.engine.pragma("schema_version")
         cursor = space.engine.cursor()

@@ -20,6 +20,7 @@ import apsw
 
 from quorate.common.sql_errors import NotSupportedError
 from quorate.kernel.errors import QuorateError
+from quorate.sql.databases.engine_cache import EngineCache
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
@@ -80,6 +81,7 @@ class DatabaseFile(Plain):
         self.engine: Any = None
         self.reads = ReadLog()
         self.pragmas = Pragmas(session)
+        self.engine_cache = EngineCache(session.store.pages.cache.shared, self.pragmas)
         # The text encodings of the versions that SQLite has seen.
         self.encodings: set[bytes] = set()
         self.keeps_turn = self.has_library = False
@@ -198,6 +200,7 @@ class DatabaseFile(Plain):
 
     def xClose(self) -> None:
         """Release everything."""
+        self.engine_cache.forget()
         self._is_retrying = False
         self.xUnlock(apsw.SQLITE_LOCK_NONE)
 
@@ -211,6 +214,7 @@ class DatabaseFile(Plain):
             self.install_library()
         if top.tag == self._tag and self.traced is None:
             return
+        self.engine_cache.forget()
         self._note_encoding()
         cookie = int.from_bytes(top.header[SCHEMA_COOKIE])
         if not top.size_bytes:
@@ -266,6 +270,7 @@ class DatabaseFile(Plain):
         """Return bytes of the file; fewer at its end."""
         end = min(offset + amount, self.xFileSize())
         try:
+            self.engine_cache.note_read(self.engine, amount)
             return read_blocks(self._block, self._header, offset, end)
         except BaseException as cause:  # noqa: BLE001  (raised by the connection)
             self.fail(cause, apsw.IOError)

@@ -27,6 +27,8 @@ class PageCache:
         self.latest: OrderedDict[bytes, tuple[bytes, bytes]] = OrderedDict()
         # Other versions by name, for transactions that began earlier. They compete only with each other.
         self.replaced: OrderedDict[bytes, bytes] = OrderedDict()
+        # What SQLite holds besides, for each connection that holds much. See `engine_cache.py`.
+        self.engine_bytes: dict[int, int] = {}
 
     def trim(self) -> None:
         """Remove what exceeds the size."""
