@@ -5,7 +5,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from tests.unit.test_sql_reads import fill, table
+from tests.unit.test_sql_reads import Reader, fill, table
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -75,3 +75,18 @@ def test_a_connection_can_close_during_a_query_and_leaves_its_share(connect):
     rows.fetchmany(8_000)
     sql.close()
     assert len(sql._file.session.store.pages.cache.shared.engine_bytes) == 1
+
+
+@pytest.mark.parametrize("order", ["ASC", "DESC"])
+def test_a_repeated_scan_fetches_little_more_than_what_exceeds_the_cache(db, connect, order):
+    reader, model = Reader(db, "shop", 8 << 20), connect()
+    costs = [reader.cost(f"SELECT length(body) FROM t ORDER BY id {order}", model) for _ in range(5)]
+    assert max(cost.fetched_count for cost in costs[1:]) < costs[0].fetched_count / 2
+    assert max(cost.trip_count for cost in costs) < 50
+
+
+def test_a_scan_leaves_other_pages_in_the_cache(db, connect):
+    reader, model = Reader(db, "shop", 4 << 20), connect()
+    assert reader.cost("SELECT sum(price) FROM child", model).fetched_count > 100
+    reader.cost(SCAN, model)
+    assert reader.cost("SELECT sum(price) FROM child", model).fetched_count == 0

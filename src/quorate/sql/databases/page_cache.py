@@ -73,6 +73,11 @@ class CachedPages:
                 changed.update({number: None for number, (one, other) in enumerate(pairs, first) if one != other})
         shared.trim()
 
+    def evict_first(self, number: int) -> None:
+        """Make a block the next one to go, unless it is used again before that."""
+        with contextlib.suppress(KeyError):
+            self.shared.latest.move_to_end(self._database + page_name(0, number, NO_TAG)[:-TAG_BYTES], last=False)
+
     def is_outdated(self, level: int, number: int, tag: bytes) -> bool:
         """Return whether the cache lacks a page, but has another version of it."""
         name = page_name(level, number, tag)

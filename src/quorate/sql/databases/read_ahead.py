@@ -6,6 +6,10 @@ nothing until SQLite asks for a block that it has predicted, and then three time
 So the bytes that are wasted are proportional to those that are used.
 
 A guess only fills the cache. SQLite always gets the block that the index of its version names.
+
+A scan that exceeds the cache would push out every other page, and its own first pages before the next scan needs them.
+So a transaction may keep only a share of the cache for what it fetches ahead. Further blocks are the first to go once
+SQLite has read them. The share is small for a large tree, but not zero, so that repeated scans replace unused pages.
 """
 
 import contextlib
@@ -33,6 +37,8 @@ _PAGES_PER_MISS: Final = 64
 _REMEMBERED_COUNT: Final = 128
 _CHAIN_COUNT_MAX: Final = 32
 _DEPTH_MAX: Final = 8
+_KEPT_SHARE: Final = 1 / 2
+_KEPT_SHARE_OF_LARGE_TREE: Final = 1 / 16
 
 _Path = list[tuple[int, list[int], int]]
 """For each page above a block, from its parent to the root: its number, its children, and the child on the way."""
@@ -66,6 +72,10 @@ class ReadAhead:
         self._misses_by_root: dict[int, int] = {}
         self._miss_count = self._overflow_count = self._last_miss = 0
         self._has_ended = False
+        self._fetched_count = 0
+        self._kept_share = _KEPT_SHARE
+        # Unread blocks that were fetched beyond that share.
+        self._passing: set[int] = set()
 
     def forget(self) -> None:
         """Note that a transaction has ended, so that the next one begins without guesses. Any thread may call it."""
@@ -76,6 +86,9 @@ class ReadAhead:
         if self._has_ended or head is not self._head:
             self._head, self._has_ended, self._miss_count, self._overflow_count = head, False, 0, 0
             self._guesses, self._unread, self._misses_by_root = {}, {}, {}
+            self._fetched_count = 0
+            self._kept_share = _KEPT_SHARE
+            self._passing.clear()
         if number in self._guesses:
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
                 self._follow(self._guesses.pop(number))
@@ -84,6 +97,9 @@ class ReadAhead:
             self.pages.renewals.note_read(number, was_cached=block is not None)
         if block is None:
             block = self._miss(number)
+        elif number in self._passing:
+            self._passing.remove(number)
+            self.pages.cache.evict_first(number)
         if self._unread:
             self._unread.pop(number, None)
         if (kind := block[0]) in btrees.LEAVES:
@@ -102,9 +118,13 @@ class ReadAhead:
     # -- fetching --------
 
     @property
+    def _capacity(self) -> int:
+        return self.pages.cache.shared.size_bytes // BLOCK_BYTES
+
+    @property
     def _room(self) -> int:
         """The number of blocks that one connection may bring into the cache before it reads them."""
-        return self.pages.cache.shared.size_bytes // BLOCK_BYTES // 4
+        return self._capacity // 4
 
     def _limited(self, count: int) -> int:
         return min(count, _FETCHED_COUNT_MAX, self._room // 2)
@@ -131,6 +151,11 @@ class ReadAhead:
             if len(self._unread) > self._room:
                 self._unread.clear()
             self._unread |= {number: None for number in wanted if blocks[number][0] in btrees.LEAVES}
+            if len(self._passing) > self._room:
+                self._passing.clear()
+            kept_count = max(0, int(self._capacity * self._kept_share) - self._fetched_count)
+            self._passing.update(one for one in islice(wanted, kept_count, None) if blocks[one][0] not in btrees.INNER)
+            self._fetched_count += len(wanted)
         return bool(wanted)
 
     def _cached(self, number: int) -> bytes | None:
@@ -199,6 +224,8 @@ class ReadAhead:
     def _count_miss(self, root: int, page_count: int, numbers: Sequence[int]) -> None:
         """After enough misses in a tree of about `page_count` pages, fetch some of its pages and all below them."""
         count = self._misses_by_root[root] = self._misses_by_root.get(root, 0) + 1
+        if page_count > self._capacity * _KEPT_SHARE:
+            self._kept_share = _KEPT_SHARE_OF_LARGE_TREE
         if page_count > self._room or count < 2 * _QUIET_MISS_COUNT + page_count // _PAGES_PER_MISS:
             return
         self._misses_by_root[root], left_count = 0, min(4 * page_count, self._room)
