@@ -90,3 +90,22 @@ def test_a_scan_leaves_other_pages_in_the_cache(db, connect):
     assert reader.cost("SELECT sum(price) FROM child", model).fetched_count > 100
     reader.cost(SCAN, model)
     assert reader.cost("SELECT sum(price) FROM child", model).fetched_count == 0
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        f"{SCAN} WHERE k < 3000",
+        f"{JOIN} WHERE child.id < 3000",
+        f"{JOIN} WHERE child.id < 6000 AND child.id % 2",
+        f"{JOIN} WHERE day BETWEEN 100 AND 400",
+        "SELECT length(body) FROM child LEFT JOIN t ON t.id = parent ORDER BY child.id DESC LIMIT 3000",
+    ],
+)
+def test_scattered_rows_are_read_ahead_after_a_scan(db, connect, query):
+    reader, model = Reader(db, "shop", 4 << 20), connect()
+    reader.cost(SCAN, model)
+    reader.cost("SELECT sum(price) FROM child", model)  # SQLite now has the children in its own cache
+    cost = reader.cost(query, model)
+    assert cost.trip_count <= cost.read_count / 8
+    assert cost.fetched_count <= 3.5 * cost.read_count

@@ -23,6 +23,8 @@ _CHAINED_BYTES: Final = BLOCK_BYTES - 4
 _INDEX_LOCAL_BYTES_MAX: Final = (BLOCK_BYTES - 12) * 64 // 255 - 23
 # By serial type. Types 8 and 9 are the constants 0 and 1.
 _INTEGER_BYTES: Final = {1: 1, 2: 2, 3: 3, 4: 4, 5: 6, 6: 8}
+_REAL_TYPE: Final = 7
+_FIRST_STRING_TYPE: Final = 12
 
 
 def cell_offsets(page: bytes) -> tuple[int, ...]:
@@ -90,6 +92,33 @@ def indexed_rowids(leaf: bytes) -> list[int]:
         if size <= _INDEX_LOCAL_BYTES_MAX and (width := _INTEGER_BYTES.get(leaf[start + varint(leaf, start)[0] - 1])):
             rowids.append(int.from_bytes(leaf[start + size - width : start + size], signed=True))
     return rowids
+
+
+def records(leaf: bytes) -> dict[int, int]:
+    """Return where the records of a leaf begin: by rowid in a table, and by position in an index."""
+    starts = [varint(leaf, at)[1] for at in cell_offsets(leaf)]
+    if leaf[0] == TABLE_LEAF:
+        return dict(varint(leaf, start) for start in starts)
+    return dict(enumerate(starts))
+
+
+def integers(leaf: bytes, start: int) -> dict[int, int]:
+    """Return the integers of a record by their column, except the constants 0 and 1."""
+    header_bytes, at = varint(leaf, start)
+    value_at = start + header_bytes
+    found = {}
+    column = 0
+    while at < start + header_bytes and value_at < BLOCK_BYTES:
+        serial_type, at = varint(leaf, at)
+        if width := _INTEGER_BYTES.get(serial_type):
+            found[column] = int.from_bytes(leaf[value_at : value_at + width], signed=True)
+            value_at += width
+        elif serial_type == _REAL_TYPE:
+            value_at += 8
+        elif serial_type >= _FIRST_STRING_TYPE:
+            value_at += (serial_type - _FIRST_STRING_TYPE) // 2
+        column += 1
+    return found
 
 
 def chains(leaf: bytes) -> list[tuple[int, int]]:

@@ -264,6 +264,9 @@ class DatabaseFile(Plain):
         for layer in self.view.layers:
             if (block := layer.get(number)) is not None:
                 return block
+        if self.session.read_ahead.needs_all_reads:
+            self.session.read_ahead.needs_all_reads = False
+            self.engine_cache.release(self.engine)
         return self.session.block(self.view.head, number)
 
     def xRead(self, amount: int, offset: int) -> bytes:

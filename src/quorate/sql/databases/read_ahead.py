@@ -1,9 +1,9 @@
 """Fetches the blocks that SQLite is about to read, many with one request.
 
 SQLite asks for one page at a time, and does not say why. After a miss, this module guesses how the query goes on: along
-the leaves of a tree, along the rows that an index lists, or along the file, each in both directions. A guess fetches
-nothing until SQLite asks for a block that it has predicted, and then three times as much whenever that happens again.
-So the bytes that are wasted are proportional to those that are used.
+the leaves of a tree, along the rows that an index lists, along the rows that a column of another table refers to, or
+along the file, each in both directions. A guess fetches nothing until SQLite asks for a block that it has predicted,
+and then three times as much whenever that happens again. So the wasted bytes are proportional to those that are used.
 
 A guess only fills the cache. SQLite always gets the block that the index of its version names.
 
@@ -37,11 +37,18 @@ _PAGES_PER_MISS: Final = 64
 _REMEMBERED_COUNT: Final = 128
 _CHAIN_COUNT_MAX: Final = 32
 _DEPTH_MAX: Final = 8
+# A search for the rows that refer to a leaf costs as much as several misses, so only one of this many has it.
+_MISSES_PER_SEARCH: Final = 16
+# The trees that one search reads, and the matching values that it tries in each.
+_SEARCHED_COUNT: Final = 3
+_UNREAD_SHARE_MAX: Final = 7 / 8
 _KEPT_SHARE: Final = 1 / 2
 _KEPT_SHARE_OF_LARGE_TREE: Final = 1 / 16
 
 _Path = list[tuple[int, list[int], int]]
 """For each page above a block, from its parent to the root: its number, its children, and the child on the way."""
+_Row = dict[int, int]
+"""The integers of a row, by column."""
 
 
 @dataclass(slots=True)
@@ -53,6 +60,8 @@ class _Guess:
     count: int = 2
     # The next targets, by their missing blocks.
     expected: dict[int, int] = field(default_factory=dict)
+    # The blocks that it has fetched last.
+    fetched: list[int] = field(default_factory=list)
 
 
 class ReadAhead:
@@ -65,13 +74,16 @@ class ReadAhead:
         # Pages that SQLite has read. They outlast a version, because SQLite keeps its own copies after its commits.
         self._inner: dict[int, bytes] = {}
         self._index_leaves: deque[tuple[int, bytes]] = deque(maxlen=3)
-        self._leaves: deque[bytes] = deque(maxlen=64)
+        self._leaves: deque[tuple[int, bytes]] = deque(maxlen=_REMEMBERED_COUNT)
         self._guesses: dict[int, _Guess] = {}
         # Leaves that were fetched ahead, and that SQLite has not asked for yet.
         self._unread: dict[int, None] = {}
         self._misses_by_root: dict[int, int] = {}
         self._miss_count = self._overflow_count = self._last_miss = 0
         self._has_ended = False
+        self._next_search = _MISSES_PER_SEARCH
+        # SQLite's own cache hides the pages that lead to the misses. This asks the file to empty it.
+        self.needs_all_reads = False
         self._fetched_count = 0
         self._kept_share = _KEPT_SHARE
         # Unread blocks that were fetched beyond that share.
@@ -89,6 +101,7 @@ class ReadAhead:
             self._fetched_count = 0
             self._kept_share = _KEPT_SHARE
             self._passing.clear()
+            self._next_search = _MISSES_PER_SEARCH
         if number in self._guesses:
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
                 self._follow(self._guesses.pop(number))
@@ -103,7 +116,7 @@ class ReadAhead:
         if self._unread:
             self._unread.pop(number, None)
         if (kind := block[0]) in btrees.LEAVES:
-            self._leaves.appendleft(block)
+            self._leaves.appendleft((number, block))
             if kind == btrees.INDEX_LEAF:
                 self._index_leaves.appendleft((number, block))
         elif kind in btrees.INNER:
@@ -136,6 +149,8 @@ class ReadAhead:
         renewed_count = self._limited(first_count * 3 ** min(self._miss_count, 6))
         block: bytes = self._run(self.pages.blocks(self._head, page, renewed_count, self._miss_count // 16))[number]
         self._miss_count += 1
+        if self._miss_count >= 2 * _MISSES_PER_SEARCH and self._miss_count.bit_count() == 1:
+            self.needs_all_reads = True
         # When guesses keep failing, few misses are worth the time.
         if self._miss_count >= _QUIET_MISS_COUNT and (self._miss_count < 256 or self._miss_count % 16 < 3):
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
@@ -148,7 +163,7 @@ class ReadAhead:
         wanted = {number: None for number in numbers if number is not None and self._missing(number) is not None}
         if wanted:
             blocks = self._run(self.pages.blocks(self._head, wanted, 0, len(wanted) // 32))
-            if len(self._unread) > self._room:
+            if len(self._unread) > self._capacity:
                 self._unread.clear()
             self._unread |= {number: None for number in wanted if blocks[number][0] in btrees.LEAVES}
             if len(self._passing) > self._room:
@@ -164,26 +179,39 @@ class ReadAhead:
     def _missing(self, number: int) -> int | None:
         return number if self._cached(number) is None else None
 
-    def _missing_for_row(self, number: int, rowid: int) -> int | None:
+    def _missing_for_row(self, root: int, rowid: int) -> int | None:
+        number, page = self._descend(root, rowid)
+        return number if page is None else None
+
+    def _descend(self, number: int, rowid: int) -> tuple[int, bytes | None]:
+        """Return the leaf of a row, or the first block on the way that is missing."""
         for _ in range(_DEPTH_MAX):
-            if (page := self._cached(number)) is None:
-                return number
-            if page[0] != btrees.TABLE_INNER:
+            # SQLite keeps the inner pages that it uses, so it does not ask for one that the cache has lost.
+            page = self._cached(number) or self._inner.get(number)
+            if page is None or page[0] != btrees.TABLE_INNER:
                 break
             number = btrees.child_with(page, rowid)
-        return None
+        return number, page
 
     # -- guesses --------
 
     def _follow(self, guess: _Guess) -> None:
         for number in guess.expected:
             self._guesses.pop(number, None)
+        # A query that reads all over a table meets every guess sooner or later, but has not read what that fetched.
+        unread = [number for number in guess.fetched if number in self._unread]
+        if len(unread) > len(guess.fetched) * _UNREAD_SHARE_MAX:
+            return
         guess.count = self._limited(3 * guess.count)
-        targets = [*guess.expected.values(), *(target for _, target in _take(guess, guess.count))]
-        for _ in range(_DEPTH_MAX):
-            if not self._fetch(map(guess.missing, targets)):
-                break
+        pairs = [*guess.expected.items(), *_take(guess, guess.count)]
+        guess.fetched = [number for number, _ in pairs[len(guess.expected) :]]
+        self._fetch_targets(guess.missing, [target for _, target in pairs])
         self._expect(guess, _SKIPPED_COUNT)
+
+    def _fetch_targets(self, missing: Callable[[int], int | None], targets: list[int]) -> None:
+        for _ in range(_DEPTH_MAX):
+            if not self._fetch(map(missing, targets)):
+                break
 
     def _expect(self, guess: _Guess, count: int = 1) -> None:
         guess.expected = dict(_take(guess, count))
@@ -206,6 +234,9 @@ class ReadAhead:
                 self._expect(_Guess(self._beside(path, step), self._missing))
             if block[0] == btrees.TABLE_LEAF:
                 self._guess_rows(root, btrees.rowid_span(block))
+                if self._miss_count >= self._next_search:
+                    self._next_search = self._miss_count + _MISSES_PER_SEARCH + self._miss_count // 16
+                    self._guess_parents(root, btrees.rowid_span(block))
             self._count_miss(root, math.prod(len(one[1]) for one in path), children)
         if not path or number == self._last_miss + 1:
             for numbers in (range(page.stop, end), range(number - 1, 0, -1)):
@@ -213,13 +244,52 @@ class ReadAhead:
 
     def _guess_rows(self, root: int, span: range) -> None:
         """Guess that an entry of an index has led to a leaf with these rowids, and that its neighbours come next."""
+        for rowids in self._indexed_from(span):
+            self._expect(_Guess(rowids, partial(self._missing_for_row, root)), 2)
+
+    def _indexed_from(self, span: range) -> Iterator[Iterator[int]]:
+        """Yield the rowids from one of a span onwards, for each recent index that has one and each direction."""
         for number, leaf in self._index_leaves:
             rowids = btrees.indexed_rowids(leaf)
             if places := [place for place, rowid in enumerate(rowids) if rowid in span]:
                 path = self._path(number)
                 for place, step in ((places[0], 1), (places[-1], -1)):
-                    targets = chain(rowids[place::step], self._rowids_beside(path, step))
-                    self._expect(_Guess(targets, partial(self._missing_for_row, root)), 2)
+                    yield chain(rowids[place::step], self._rowids_beside(path, step))
+
+    def _guess_parents(self, root: int, span: range) -> None:
+        """Guess that a column of another tree has led to a leaf with these rowids, and that its next rows do so too."""
+        for leaf, path in islice(self._last_leaves(root), _SEARCHED_COUNT):
+            rows = _rows_of(leaf)
+            matches = {
+                column: place
+                for place, row in reversed(list(enumerate(rows)))
+                for column, value in row.items()
+                if value in span
+            }
+            for column, place in islice(matches.items(), _SEARCHED_COUNT):
+                orders: list[Iterator[_Row]] = [
+                    chain(rows[place::step], self._rows_beside(path, step)) for step in (1, -1)
+                ]
+                if path and leaf[0] == btrees.TABLE_LEAF:
+                    rowid = list(btrees.records(leaf))[place]
+                    orders += [self._rows_at(path[-1][0], one) for one in self._indexed_from(range(rowid, rowid + 1))]
+                for order in orders:
+                    self._expect(_Guess(_values(order, column), partial(self._missing_for_row, root)), _SKIPPED_COUNT)
+
+    def _last_leaves(self, skipped_root: int) -> Iterator[tuple[bytes, _Path]]:
+        """Yield the leaf that SQLite has read last in each other tree."""
+        roots = {skipped_root}
+        siblings: set[int] = set()
+        for number, leaf in self._leaves:
+            if number in siblings:
+                continue
+            root = number
+            if path := self._path(number):
+                root = path[-1][0]
+                siblings.update(path[0][1])
+            if root not in roots:
+                roots.add(root)
+                yield leaf, path
 
     def _count_miss(self, root: int, page_count: int, numbers: Sequence[int]) -> None:
         """After enough misses in a tree of about `page_count` pages, fetch some of its pages and all below them."""
@@ -238,9 +308,10 @@ class ReadAhead:
 
     def _fetch_chains(self, number: int) -> bool:
         """Fetch the overflow pages of the last and the next leaves. Return whether a block begins such a chain."""
-        leaves = chain(self._leaves, map(self._cached, islice(self._unread, 2 * _FETCHED_COUNT_MAX)))
+        last = [leaf for _, leaf in islice(self._leaves, 64)]
+        leaves = chain(last, map(self._cached, islice(self._unread, 2 * _FETCHED_COUNT_MAX)))
         chains = (one for leaf in leaves if leaf for one in btrees.chains(leaf))
-        own = [one for leaf in islice(self._leaves, 2) for one in btrees.chains(leaf) if one[0] == number]
+        own = [one for leaf in last[:2] for one in btrees.chains(leaf) if one[0] == number]
         numbers = chain.from_iterable(self._rest_of_chain(*one) for one in chain(own, chains))
         self._fetch(islice(numbers, self._limited(2 * self._overflow_count)))
         return bool(own)
@@ -284,13 +355,43 @@ class ReadAhead:
                     yield from self._below(btrees.children(page)[::step], height - 1, step)
 
     def _rowids_beside(self, path: _Path, step: int) -> Iterator[int]:
-        numbers, count = self._beside(path, step), 1
-        while some := list(islice(numbers, count)):
+        for leaf in self._leaves_beside(path, step):
+            if leaf[0] == btrees.INDEX_LEAF:
+                yield from btrees.indexed_rowids(leaf)[::step]
+
+    def _rows_beside(self, path: _Path, step: int) -> Iterator[_Row]:
+        for leaf in self._leaves_beside(path, step):
+            yield from _rows_of(leaf)[::step]
+
+    def _leaves_beside(self, path: _Path, step: int) -> Iterator[bytes]:
+        for some in self._batches(self._beside(path, step), 1):
             self._fetch(some)
+            # The rows of the first leaves may push the others out of the cache.
+            yield from [page for page in map(self._cached, some) if page and page[0] in btrees.LEAVES]
+
+    def _rows_at(self, root: int, rowids: Iterator[int]) -> Iterator[_Row]:
+        for some in self._batches(rowids, 2 * _SKIPPED_COUNT):
+            self._fetch_targets(partial(self._missing_for_row, root), some)
+            for rowid in some:
+                _, leaf = self._descend(root, rowid)
+                if leaf and (start := btrees.records(leaf).get(rowid)):
+                    yield btrees.integers(leaf, start)
+                else:
+                    return
+
+    def _batches(self, items: Iterator[int], count: int) -> Iterator[list[int]]:
+        while some := list(islice(items, count)):
+            yield some
             count = self._limited(2 * count)
-            for page in map(self._cached, some):
-                if page and page[0] == btrees.INDEX_LEAF:
-                    yield from btrees.indexed_rowids(page)[::step]
+
+
+def _rows_of(leaf: bytes) -> list[_Row]:
+    return [btrees.integers(leaf, start) for start in btrees.records(leaf).values()]
+
+
+def _values(rows: Iterator[_Row], column: int) -> Iterator[int]:
+    """Yield 1 for a row without an integer. To skip it could read a whole table for a single target."""
+    return (row.get(column, 1) for row in rows)
 
 
 def _take(guess: _Guess, count: int) -> Iterator[tuple[int, int]]:

@@ -54,7 +54,7 @@ class Session:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._earlier: asyncio.Event | None = None
         # The client of ranges needs the loop.
-        self._read_ahead = ReadAhead(store.pages, runner.run if store.pages.keys.name else runner.run_direct)
+        self.read_ahead = ReadAhead(store.pages, runner.run if store.pages.keys.name else runner.run_direct)
 
     def _leave_parent(self) -> None:
         pages = self.store.pages
@@ -64,7 +64,7 @@ class Session:
         self.store = store_of(pages.db, pages.keys.name, self.store.name)
         self.attendance.replace(None)
         self.attendance.presence = self.store.presence
-        self._read_ahead.pages = self.store.pages
+        self.read_ahead.pages = self.store.pages
 
     def cluster_format(self) -> int:
         """Ask for the format of the cluster, which must be at least 4."""
@@ -185,11 +185,11 @@ class Session:
         self.store.collector.reading.pop(self, None)
         if self.ticket is None:
             self.attendance.leave()
-        self._read_ahead.forget()
+        self.read_ahead.forget()
 
     def block(self, head: Head, number: int) -> bytes:
         """Return a block of a version."""
-        return self._read_ahead.block(head, number)
+        return self.read_ahead.block(head, number)
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """Commit what was written on top of a view, and return the state right after it."""
