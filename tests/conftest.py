@@ -55,6 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     for name in [name for name in os.environ if name.startswith("QUORATE_")]:  # they may name a cluster in production
         del os.environ[name]
+    os.environ["QUORATE_PAGE_CACHE"] = "off"
     forks.install()
     searches.is_soaking = "soak" in (config.getoption("-m") or "")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time

@@ -1,6 +1,7 @@
 """The tables of results."""
 
 import contextlib
+import os
 import re
 import statistics
 import tempfile
@@ -46,6 +47,7 @@ def compare(options: Options, echo: Callable[[str], None]) -> bool:
     with contextlib.ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         scratch.chmod(0o755)
+        os.environ.setdefault("QUORATE_PAGE_CACHE", str(scratch / "pages"))
         ours = stack.enter_context(Quorate(options.port, scratch, options.url_options).loaded(options.keep))
         theirs = stack.enter_context(PostgreSQL(options.port + 20, scratch).loaded(options.keep))
         if options.beside == "site":

@@ -8,6 +8,7 @@ from typing import Final
 from quorate.client import Database
 from quorate.client.store_time import store_time_ms
 from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases.disk_cache import DiskCache, disk_cache_of
 from quorate.sql.databases.keys import Keys, repeated
 from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
 from quorate.sqlcore import (
@@ -27,6 +28,8 @@ from quorate.sqlcore import (
 
 _NO_HEAD: Final = Head()
 _REACH_COUNT_MAX: Final = 16
+# A database that takes less of the cache in memory is fetched only once, so its rows stay off the disk.
+_DISK_SHARE_MIN: Final = 1 / 2
 
 
 class Pages(BlockIndex):
@@ -90,7 +93,27 @@ class Pages(BlockIndex):
             elif level == 1 and tags and (reach := min(reach_count, _REACH_COUNT_MAX)):
                 around = self._known_tags(head, 1, range(max(0, min(tags) - reach), min(tags) + reach))
                 others = (name for pair in around if self.cache.get(name := page_name(1, *pair)) is None)
+            elif level == 0 and (disk := self._disk_for(head)) is not None:
+                return await self._load_through(disk, tags)
             found = await self.load(level, tags, others)
+        return found
+
+    def _disk_for(self, head: Head) -> DiskCache | None:
+        if head.size_bytes < self.cache.shared.size_bytes * _DISK_SHARE_MIN:
+            return None
+        return disk_cache_of(self.db, self.keys.name, self.layout.prefix)
+
+    async def _load_through(self, disk: DiskCache, tags: dict[int, bytes]) -> dict[int, bytes]:
+        """Like `load` for blocks, but fetch only those that the disk lacks, and store them there."""
+        names = {page_name(0, number, tag): number for number, tag in tags.items() if tag != NO_TAG}
+        missing = [name for name in names if self.cache.get(name) is None]
+        stored = disk.read(missing)
+        for name, block in stored.items():
+            self.cache.put(name, block)
+        found = {names[name]: block for name, block in stored.items()}
+        found |= await self.load(0, {number: tag for number, tag in tags.items() if number not in found})
+        if fetched := {name: found[names[name]] for name in missing if name not in stored}:
+            disk.write(fetched)
         return found
 
     def _known_tags(self, head: Head, level: int, numbers: Iterable[int]) -> Iterator[tuple[int, bytes]]:

@@ -1,0 +1,104 @@
+"""Keeps fetched blocks in one sparse file, which the processes of a user share.
+
+The file is an array of slots. Each block has one slot, where it replaces whatever was there. A slot holds a checksum
+and the content. The checksum also covers the owner (cluster, login and database) and the name of the block. That name
+has the random tag of its commit, so it means the same content after any restore, undo or copy.
+
+So there is no lock, index or recovery. A slot that is torn, damaged, outdated or another owner's fails the checksum,
+and the block is fetched. The head and the index are never stored: a process learns names only from the cluster, which
+checks its rights.
+"""
+
+import contextlib
+import hashlib
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from quorate.client import Database, RemoteExecutor
+from quorate.runtime import RealClock
+from quorate.sqlcore import BLOCK_BYTES, TAG_BYTES
+
+# The number is that of the format.
+_FILE_NAME: Final = "sql-pages-1"
+_CHECKSUM_BYTES: Final = 32
+_SLOT_BYTES: Final = _CHECKSUM_BYTES + BLOCK_BYTES
+_SLOT_COUNT: Final = (1 << 30) // _SLOT_BYTES
+# Other programs, such as a node, need the rest of a disk more.
+_FREE_SHARE_MIN: Final = 0.1
+
+
+class DiskCache:
+    """The blocks of one owner. An error of the disk only makes them missing."""
+
+    def __init__(self, directory: Path, owner: bytes) -> None:
+        self._path = directory / _FILE_NAME
+        self._owner = hashlib.sha256(owner).digest()
+        self._first_slot = int.from_bytes(self._owner[:8])
+
+    def read(self, names: list[bytes]) -> dict[bytes, bytes]:
+        """Return those of some blocks that are stored."""
+        found = {}
+        with contextlib.suppress(OSError), self._opened(os.O_RDONLY) as file:
+            for name in names:
+                slot = os.pread(file, _SLOT_BYTES, self._offset(name))
+                checksum = slot[:_CHECKSUM_BYTES]
+                block = slot[_CHECKSUM_BYTES:]
+                if any(checksum) and checksum == self._checksum(name, block):
+                    found[name] = block
+        return found
+
+    def write(self, blocks: dict[bytes, bytes]) -> None:
+        """Store blocks by their names, if the disk has room."""
+        with contextlib.suppress(OSError):
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with self._opened(os.O_WRONLY | os.O_CREAT) as file:
+                disk = os.fstatvfs(file)
+                if disk.f_bavail < disk.f_blocks * _FREE_SHARE_MIN:
+                    return
+                for name, block in blocks.items():
+                    os.pwrite(file, self._checksum(name, block) + block, self._offset(name))
+
+    @contextlib.contextmanager
+    def _opened(self, flags: int) -> Iterator[int]:
+        """Open the file for one use, so that deleting it frees its space at once."""
+        file = os.open(self._path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+        try:
+            status = os.fstat(file)
+            is_private = status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+            if not is_private or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
+                raise PermissionError(f"{self._path} is not a private file of this user")
+            yield file
+        finally:
+            os.close(file)
+
+    def _offset(self, name: bytes) -> int:
+        number = int.from_bytes(name[1:-TAG_BYTES])
+        return (self._first_slot + number) % _SLOT_COUNT * _SLOT_BYTES
+
+    def _checksum(self, name: bytes, block: bytes) -> bytes:
+        return hashlib.sha256(self._owner + name + block).digest()
+
+
+def disk_cache_of(db: Database, keyspace: str, prefix: bytes) -> DiskCache | None:
+    """Return the cache for the database with a prefix; None if it is off, or the store is embedded or simulated."""
+    executor = db.executor
+    if not isinstance(executor, RemoteExecutor) or not isinstance(executor.env.clock, RealClock):
+        return None
+    directory = _directory()
+    if directory is None:
+        return None
+    owner = (executor._identity._id, sorted(executor.addresses), executor._user, keyspace, prefix)
+    return DiskCache(directory, repr(owner).encode())
+
+
+def _directory() -> Path | None:
+    default = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
+    try:
+        directory = Path(os.environ.get("QUORATE_PAGE_CACHE", f"{default}/quorate")).expanduser()
+    except RuntimeError:  # the user has no home
+        return None
+    # "off" is not an absolute path, and neither are its misspellings.
+    return directory if directory.is_absolute() and os.name == "posix" else None
