@@ -18,7 +18,7 @@ from typing import Final
 from quorate.client import Lock, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import seconds
-from quorate.runtime.real import new_thread_loop
+from quorate.runtime import new_thread_loop
 
 log = logging.getLogger("quorate.locks")
 

@@ -119,6 +119,8 @@ async def serve_real(
         Corrupt: Its files are damaged, and its peers cannot replace them; the message says where and what to do.
         OSError: An address cannot be bound, or the directory cannot be written.
     """
+    if not __debug__:  # assertions check invariants in production too
+        raise ConfigError("a node or an embedded store needs assertions: run it without -O and PYTHONOPTIMIZE")
     require_mount(config)
     certificates = certificates or open_certificates(config)
     damage = DamagedDirectory(config, certificates, has_grown=bool(why_not_new))

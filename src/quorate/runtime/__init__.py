@@ -29,7 +29,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.runtime.outlets import drain_output, unblock_output
     from quorate.runtime.pem import plain_pem
     from quorate.runtime.ports import free_address
-    from quorate.runtime.real import new_loop, real_env, run, worker
+    from quorate.runtime.real import has_green_threads, new_loop, new_thread_loop, real_env, run, worker
     from quorate.runtime.shipped import shared_files
     from quorate.runtime.systemd import report_ready
     from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
@@ -54,6 +54,7 @@ __all__ = [
     "fitting_connection_count",
     "following_context",
     "free_address",
+    "has_green_threads",
     "has_identity",
     "input_lines",
     "is_directory_in_use",
@@ -66,6 +67,7 @@ __all__ = [
     "make_certificates",
     "new_loop",
     "new_process_mark",
+    "new_thread_loop",
     "no_thread",
     "plain_pem",
     "process_usage",

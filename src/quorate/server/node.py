@@ -18,7 +18,7 @@ from quorate.common import subscriptions
 from quorate.common.backend import Watchers
 from quorate.env import Address, Background, Env, SupervisedClock, Tracer
 from quorate.kernel import Duration, GroupId, NodeId, milliseconds
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import QuorateError
 from quorate.replication import Kind, Links, LinksConfig, Timings, Turn
 from quorate.server.administration import Administration
 from quorate.server.backup_duty import describe_backups
@@ -80,8 +80,6 @@ class Node:
         replica_class: type[Replica] = Replica,
         tracer: Tracer | None = None,
     ) -> None:
-        if not __debug__:  # assertions check invariants in production too
-            raise UsageError("a node or an embedded store needs assertions: run it without -O and PYTHONOPTIMIZE")
         background = Background(self.fail)
         self.env = env = replace(env, clock=SupervisedClock(env.clock, background), background=background)
         self.config = config

@@ -22,6 +22,7 @@ import msgspec
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.runtime import (
     drain_output,
+    has_green_threads,
     keep_from_children,
     kill_children,
     new_loop,
@@ -29,7 +30,6 @@ from quorate.runtime import (
     separate_children,
     unblock_output,
 )
-from quorate.runtime.real import has_green_threads
 from quorate.services import Client, attempts, backlog, tickets
 from quorate.workers.app import App
 from quorate.workers.default_log import log_by_default

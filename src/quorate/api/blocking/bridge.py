@@ -14,8 +14,7 @@ from quorate.api.blocking.sockets import SocketPool
 from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.client import binding as forks
 from quorate.kernel.errors import Stopped, UsageError
-from quorate.runtime import no_thread
-from quorate.runtime.real import new_thread_loop
+from quorate.runtime import new_thread_loop, no_thread
 from quorate.services import refuse_in_workflow, running_loop
 from quorate.shutdown import LastingPool
 
