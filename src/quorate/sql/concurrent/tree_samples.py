@@ -27,7 +27,7 @@ _VALUE_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 
 
 def _spread(items: Sequence[T], count: int) -> Sequence[T]:
-    """Return at most so many evenly spaced items, with the first and the last."""
+    """Return at most this many evenly spaced items, with the first and the last."""
     if len(items) <= count:
         return items
     return [items[number * (len(items) - 1) // (count - 1)] for number in range(count)]

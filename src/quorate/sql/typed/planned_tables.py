@@ -7,7 +7,7 @@ from quorate.sqlcore import Tokens, folded
 
 
 def planned_tables(tree: nodes.Query | nodes.Change, catalog: Catalog) -> frozenset[str]:
-    """Return their folded names. There are none if it finds and orders the rows of one table by one column."""
+    """Return their folded names. A statement that filters and sorts one table by one column has no choice."""
     names = []
     clauses: list[object] = []
     for node in walk(tree, lambda node: isinstance(node, nodes.ValueRows)):
