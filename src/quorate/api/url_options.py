@@ -41,7 +41,9 @@ def _switch(text: str) -> bool:
 
 _PARSERS: Final[dict[str, tuple[Callable[[str], object], str]]] = {
     **dict.fromkeys(["isolation", "isolation_level"], (parse_isolation, f"one of {', '.join(ISOLATION_LEVELS)}")),
-    **dict.fromkeys(["timeout", "statement_timeout", "idle_timeout"], (_seconds, "seconds, or a span such as 5m")),
+    **dict.fromkeys(
+        ["timeout", "connect_timeout", "statement_timeout", "idle_timeout"], (_seconds, "seconds, or a span such as 5m")
+    ),
     **dict.fromkeys(["cache_bytes", "cached_statements", "detect_types"], (int, "an integer")),
     **dict.fromkeys(["autocommit", "check_same_thread"], (_switch, "true or false")),
     "collation": (str, "the name of a collation"),
