@@ -75,7 +75,7 @@ def test_two_clusters_are_measured_pair_by_pair_without_errors() -> None:
     options = BenchOptions(systems=("redis", "etcd"), client_counts=(4,), round_count=2, measure_s=0.2)
     result = run_bench(options, console=console)
     assert len(result.measurements) == 8
-    assert all(m.load.error_count == 0 for m in result.measurements)
+    assert [m for m in result.measurements if m.load.error_count] == []
     expect_in_time(all(m.load.per_second > 0 for m in result.measurements), "an answer in each measurement")
     assert len(result.ratios("etcd", "write", 4)) == 2
     assert isinstance(console.file, io.StringIO)

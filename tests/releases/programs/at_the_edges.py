@@ -111,7 +111,7 @@ def check_upgrade():
     call_command("quorate_upgrade", database="new")
     short = entries.filter(wait__lt=timedelta(seconds=1))
     for call in (lambda: short.update(amount=0), short.delete, short.count, entries.get):
-        with pytest.raises(NotSupportedError, match=r'shop_entry.wait .* "ENGINE": "quorate.django"'):
+        with pytest.raises(NotSupportedError, match=r'shop_entry.wait .* "ENGINE": "quorate.django.postgresql"'):
             call()
     entries.filter(wide__gt=9).update(wide=F("wide") + F("amount"))
     assert value_of("wide") == entries.using("new").get().wide == Decimal("11.6")
