@@ -138,6 +138,7 @@ def walk_all(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[by
                 return
             if count == _STEP_KEY_COUNT_MAX:
                 yield position, DELETED
+                space.store.on_slow()  # the caller goes on, perhaps for seconds, and no budget counts these keys
             start, count = position, min(2 * count, _STEP_KEY_COUNT_MAX)
 
 
