@@ -44,3 +44,17 @@ def test_a_slow_script_is_announced_for_as_long_as_it_runs():
     store.on_slow = lambda: costs.append(store.command_element_count)
     store.apply(1, 1, [Command(0, [b"EVAL", b"while true do end", b"0"])])
     assert costs[0] < 60_000 < 240_000 < costs[-1]
+
+
+def test_a_listing_tells_the_peers_while_it_passes_many_deleted_keys():
+    store = KeyValueStore(MemoryBase())
+    for first in range(0, 150_000, 1_000):
+        keys = [b"job:%06d" % number for number in range(first, first + 1_000)]
+        filling = Command(0, [b"MSET", *(part for key in keys for part in (key, b""))])
+        store.apply(store.applied_index + 1, 1, [filling])
+        assert store.apply(store.applied_index + 1, 1, [Command(0, [b"DEL", *keys])]) == [1_000]
+    notices = []
+    store.on_slow = lambda: notices.append(None)
+
+    assert store.query(Command(0, [b"KEYS", b"job:*"]), 0) == []
+    assert len(notices) >= 2
