@@ -18,7 +18,7 @@ DATABASES = {
 }
 if ENGINE != "quorate.django.postgresql":  # what projects on SQLite often have
     DATABASES["default"]["OPTIONS"]["init_command"] = "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;"
-else:  # tests, caches and tasks must find the cluster although NAME is no URL
+else:  # tests, caches and tasks must find the cluster although NAME is not a URL
     PARTS = urlsplit(URL)
     DATABASES["default"] |= {"HOST": PARTS.netloc.rpartition("@")[2], "NAME": PARTS.path[1:]}
     DATABASES["default"] |= {"USER": PARTS.username or "", "PASSWORD": PARTS.password or ""}

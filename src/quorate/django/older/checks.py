@@ -17,6 +17,6 @@ _HINT: Final = (
 
 
 def check_engines(**_: object) -> list[Any]:
-    """Return a message for each such database. It is no warning, which would fail `check --fail-level WARNING`."""
+    """Return a message for each such database. A warning would fail `check --fail-level WARNING`."""
     aliases = [alias for alias, settings in connections.settings.items() if settings["ENGINE"] == "quorate.django"]
     return [checks.Info(_TEXT.format(alias), _HINT.format(alias), id="quorate.I001") for alias in aliases]

@@ -397,7 +397,7 @@ def order_clause(keys: Sequence[nodes.SortKey], scope: Scope) -> str:
     """Return ORDER BY for keys that cannot name the columns of a result."""
     pairs = [(scope.value(key.term), key) for key in keys]
     items = [sort_key(text, one, key) for one, key in pairs for text in window_keys(key.term, one, scope)]
-    return " ORDER BY " * bool(keys) + ", ".join(items)
+    return " ORDER BY " + ", ".join(items) if keys else ""
 
 
 def _window(window: nodes.Window, scope: Scope) -> str:

@@ -59,7 +59,7 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
         table = TableDefinition(name, columns=tuple(columns), stored=", ".join(options))
         if query:
             table = replace(table, columns=columns_for(editor, query, table.columns))
-        add_table(editor, table, parser.constraints, "TEMP " * is_temporary)
+        add_table(editor, table, parser.constraints, "TEMP " if is_temporary else "")
         if query:
             insert_rows(editor, editor.find(name), query)
 
