@@ -26,7 +26,8 @@ def check(
     scale: Annotated[float, typer.Option(help="Fraction of the full size: 1 is a million operations.")] = 0.1,
     only: Annotated[str, typer.Option(help="Only cases whose name contains this text.")] = "",
     porcupine: Annotated[
-        Path | None, typer.Option(help="Your program around Porcupine, to compare with (docs/checking.md).")
+        Path | None,
+        typer.Option(help="Your program around Porcupine, to compare with (docs/lab/checking-histories.md)."),
     ] = None,
     seed: Annotated[int, typer.Option(help="Random seed.")] = 1,
 ) -> None:

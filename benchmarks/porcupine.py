@@ -181,7 +181,9 @@ def run(binary: Path, *, scale: float = 1.0, only: str = "", seed: int = 1, roun
         UsageError: the binary does not exist or does not print verdicts, or no contest matches.
     """
     if not binary.is_file():
-        raise errors.UsageError(f"{binary} does not exist; docs/checking.md describes the program that is needed")
+        raise errors.UsageError(
+            f"{binary} does not exist; docs/lab/checking-histories.md describes the program that is needed"
+        )
     chosen = [contest for contest in CONTESTS if only in contest.name]
     if not chosen:
         names = ", ".join(contest.name for contest in CONTESTS)

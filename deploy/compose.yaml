@@ -1,4 +1,4 @@
-# Three nodes with TLS and passwords on one machine, for development. See docs/deployment.md.
+# Three nodes with TLS and passwords on one machine, for development. See docs/operations/deployment.md.
 name: quorate
 
 x-container: &container

@@ -20,14 +20,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No node knows a leader of a group.
-          runbook: docs/runbook.md#quoratenoleader
+          runbook: docs/operations/runbook.md#quoratenoleader
       - alert: QuorateMajorityDown
         expr: avg by (job) (up{job=~"quorate.*"}) <= 0.5
         for: 1m
         labels: {severity: page}
         annotations:
           summary: At least half of the nodes cannot be scraped.
-          runbook: docs/runbook.md#quoratemajoritydown
+          runbook: docs/operations/runbook.md#quoratemajoritydown
       - alert: QuorateFastErrorBurn
         expr: >-
           job:quorate_failures:ratio_rate1h > 14.4 * 0.001 and job:quorate_failures:ratio_rate5m > 14.4 * 0.001
@@ -36,35 +36,35 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Failures will use the error budget of 30 days within 5 days.
-          runbook: docs/runbook.md#quoratefasterrorburn
+          runbook: docs/operations/runbook.md#quoratefasterrorburn
       - alert: QuorateDiskFull
         expr: quorate_disk_is_full == 1 or avg by (job) (quorate_disk_is_short) >= 0.5
         for: 1m
         labels: {severity: page}
         annotations:
           summary: Writes are refused for lack of disk space.
-          runbook: docs/runbook.md#quoratediskfull
+          runbook: docs/operations/runbook.md#quoratediskfull
       - alert: QuorateHistorySplit
         expr: quorate_history_is_split == 1
         for: 0m
         labels: {severity: page}
         annotations:
           summary: The cluster has two committed histories, so acknowledged writes are missing.
-          runbook: docs/runbook.md#quoratehistorysplit
+          runbook: docs/operations/runbook.md#quoratehistorysplit
       - alert: QuorateCertificateCritical
         expr: quorate_certificate_expiry_time_seconds - time() < 2 * 24 * 3600
         for: 5m
         labels: {severity: page}
         annotations:
           summary: A certificate expires within two days, or has expired.
-          runbook: docs/runbook.md#quoratecertificatecritical
+          runbook: docs/operations/runbook.md#quoratecertificatecritical
       - alert: QuorateSlowErrorBurn
         expr: job:quorate_failures:ratio_rate3d > 0.001 and job:quorate_failures:ratio_rate6h > 0.001
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: Fewer than 99.9 % of requests succeed.
-          runbook: docs/runbook.md#quorateslowerrorburn
+          runbook: docs/operations/runbook.md#quorateslowerrorburn
       - alert: QuoratePeerUnreachable
         # An isolated node reports all its peers, so only nodes that know a leader count.
         expr: min by (job, peer) (quorate_peer_reachable and on (job, instance) quorate_leader_id > 0) == 0
@@ -72,77 +72,77 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Node {{ $labels.peer }} does not respond to a peer.
-          runbook: docs/runbook.md#quoratepeerunreachable
+          runbook: docs/operations/runbook.md#quoratepeerunreachable
       - alert: QuorateDiskShort
         expr: quorate_disk_is_short == 1 or predict_linear(quorate_disk_free_bytes[6h], 86400) < 0
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: A disk is short of space, or will be full within a day.
-          runbook: docs/runbook.md#quoratediskshort
+          runbook: docs/operations/runbook.md#quoratediskshort
       - alert: QuorateDataDamaged
         expr: quorate_data_is_damaged == 1 or quorate_is_rejoining == 1 or delta(quorate_last_admission[15m]) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: The data of a node is or was lost, damaged or different.
-          runbook: docs/runbook.md#quoratedatadamaged
+          runbook: docs/operations/runbook.md#quoratedatadamaged
       - alert: QuorateBackgroundFailure
         expr: quorate_background_failing > 0 or increase(quorate_background_failures_total[15m]) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: A timer or task of a node has failed.
-          runbook: docs/runbook.md#quoratebackgroundfailure
+          runbook: docs/operations/runbook.md#quoratebackgroundfailure
       - alert: QuorateClockWrong
         expr: quorate_clock_error_seconds != 0 or quorate_log_time_ahead_seconds > 2 or increase(quorate_clock_jumps_total[15m]) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: The wall clock of a node is wrong or has jumped, or log time is ahead of it.
-          runbook: docs/runbook.md#quorateclockwrong
+          runbook: docs/operations/runbook.md#quorateclockwrong
       - alert: QuorateLeaderFlapping
         expr: max by (job) (increase(quorate_leader_changes_total[15m]) / quorate_groups) > 4
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: The leader changes often.
-          runbook: docs/runbook.md#quorateleaderflapping
+          runbook: docs/operations/runbook.md#quorateleaderflapping
       - alert: QuorateSlowRequests
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_request_duration_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: More than 1 % of requests take over 500 ms.
-          runbook: docs/runbook.md#quorateslowrequests
+          runbook: docs/operations/runbook.md#quorateslowrequests
       - alert: QuorateSlowDisk
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_sync_duration_seconds_bucket[5m]))) > 0.1 or on (job, instance) quorate_disk_is_slow == 1
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: More than 1 % of log syncs take over 100 ms.
-          runbook: docs/runbook.md#quorateslowdisk
+          runbook: docs/operations/runbook.md#quorateslowdisk
       - alert: QuorateApplyLag
         expr: quorate_group_unapplied_entries > 10000
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: A node is far behind its log.
-          runbook: docs/runbook.md#quorateapplylag
+          runbook: docs/operations/runbook.md#quorateapplylag
       - alert: QuorateScrapeFailed
         expr: up{job=~"quorate.*"} == 0
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: The metrics of {{ $labels.instance }} are missing, so its alerts cannot fire.
-          runbook: docs/runbook.md#quoratescrapefailed
+          runbook: docs/operations/runbook.md#quoratescrapefailed
       - alert: QuorateReplicaBehind
         expr: max by (job) (quorate_replicas_behind) > 0 or max by (job, peer) (quorate_peer_lag_entries) > 10000
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: A replica lacks writes, so it cannot take over.
-          runbook: docs/runbook.md#quoratereplicabehind
+          runbook: docs/operations/runbook.md#quoratereplicabehind
       - alert: QuorateQueueUnattended
         expr: >-
           max by (job, queue) (quorate_queue_jobs{state="ready"}) > 0 and max by (job, queue) (quorate_queue_workers) == 0
@@ -150,7 +150,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The queue {{ $labels.queue }} has jobs and no workers.
-          runbook: docs/runbook.md#quoratequeueunattended
+          runbook: docs/operations/runbook.md#quoratequeueunattended
       - alert: QuorateMixedVersions
         # Version 0.1.0 has no build_info.
         expr: count by (job) (count by (job, version) (quorate_build_info or on (job, instance) quorate_term)) > 1
@@ -158,56 +158,56 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: An upgrade was not finished.
-          runbook: docs/runbook.md#quoratemixedversions
+          runbook: docs/operations/runbook.md#quoratemixedversions
       - alert: QuorateAccessDenied
         expr: increase(quorate_failed_logins_total[5m]) > 20 or increase(quorate_requests_denied_total[5m]) > 20
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: Clients keep sending wrong passwords or forbidden commands.
-          runbook: docs/runbook.md#quorateaccessdenied
+          runbook: docs/operations/runbook.md#quorateaccessdenied
       - alert: QuorateTrailIncomplete
         expr: increase(quorate_trail_lost_total[1h]) > 0
         for: 0m
         labels: {severity: ticket}
         annotations:
           summary: Security events could not be recorded.
-          runbook: docs/runbook.md#quoratetrailincomplete
+          runbook: docs/operations/runbook.md#quoratetrailincomplete
       - alert: QuorateCertificateExpiring
         expr: quorate_certificate_expiry_time_seconds - time() < 14 * 24 * 3600
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: A certificate expires within two weeks.
-          runbook: docs/runbook.md#quoratecertificateexpiring
+          runbook: docs/operations/runbook.md#quoratecertificateexpiring
       - alert: QuorateRevocationListExpiring
         expr: quorate_revocation_list_expiry_time_seconds - time() < 2 * 24 * 3600
         for: 5m
         labels: {severity: page}
         annotations:
           summary: A revocation list expires within two days, or has expired.
-          runbook: docs/runbook.md#quoraterevocationlistexpiring
+          runbook: docs/operations/runbook.md#quoraterevocationlistexpiring
       - alert: QuorateQuotaNearlyUsed
         expr: quorate_quota_used_percent >= 90
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: A database, bucket, user or node has 90 % of its quota.
-          runbook: docs/runbook.md#quoratequotanearlyused
+          runbook: docs/operations/runbook.md#quoratequotanearlyused
       - alert: QuorateReloadFailed
         expr: quorate_config_reload_failed == 1 or quorate_tls_reload_failed == 1
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: A node has refused its configuration or certificate, and may not be able to restart.
-          runbook: docs/runbook.md#quoratereloadfailed
+          runbook: docs/operations/runbook.md#quoratereloadfailed
       - alert: QuorateBackupForked
         expr: max by (job) (quorate_backup_is_forked) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: Two clusters have written to one repository, or the cluster has moved.
-          runbook: docs/runbook.md#quoratebackupforked
+          runbook: docs/operations/runbook.md#quoratebackupforked
       - alert: QuorateBackupStale
         expr: >-
           time() - max by (job) (max_over_time((quorate_backup_time_seconds < time() + 900)[7d:5m])) > 26 * 3600
@@ -219,7 +219,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The last backup is older than 26 hours or dated in the future, the log is not archived or has a gap, or a prune fails.
-          runbook: docs/runbook.md#quoratebackupstale
+          runbook: docs/operations/runbook.md#quoratebackupstale
       - alert: QuorateRestoreUntested
         expr: >-
           time() - max by (job) (quorate_restore_test_time_seconds) > 9 * 24 * 3600
@@ -229,53 +229,53 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: No restore test has passed for nine days.
-          runbook: docs/runbook.md#quoraterestoreuntested
+          runbook: docs/operations/runbook.md#quoraterestoreuntested
       - alert: QuorateUpgradeNotFinalized
         expr: min by (job) (quorate_format_version) > max by (job) (quorate_cluster_format_version)
         for: 2h
         labels: {severity: info}
         annotations:
           summary: The cluster still uses the format of the previous version.
-          runbook: docs/runbook.md#quorateupgradenotfinalized
+          runbook: docs/operations/runbook.md#quorateupgradenotfinalized
       - alert: QuorateRunsPaused
         expr: max by (job, workflow) (quorate_workflow_runs{status="paused"}) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: Runs of a workflow are paused and wait for a person.
-          runbook: docs/runbook.md#quoraterunspaused
+          runbook: docs/operations/runbook.md#quoraterunspaused
       - alert: QuorateTicketsWaiting
         expr: max by (job) (quorate_oldest_ticket_seconds) > 60
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: Work that PostgreSQL has committed does not reach the cluster.
-          runbook: docs/runbook.md#quorateticketswaiting
+          runbook: docs/operations/runbook.md#quorateticketswaiting
       - alert: QuorateSqlBlocked
         expr: max by (job) (max_over_time(quorate_sql_oldest_blocker_seconds[2m])) > 30
         for: 0m
         labels: {severity: ticket}
         annotations:
           summary: SQL transactions wait for one that has been open for over 30 seconds.
-          runbook: docs/runbook.md#quoratesqlblocked
+          runbook: docs/operations/runbook.md#quoratesqlblocked
       - alert: QuorateDrill
         expr: quorate_drill_remaining_seconds > 0
         for: 0m
         labels: {severity: info}
         annotations:
           summary: A failure drill is in progress.
-          runbook: docs/runbook.md#quoratedrill
+          runbook: docs/operations/runbook.md#quoratedrill
       - alert: QuorateDeadLetters
         expr: max by (job, queue) (quorate_queue_jobs{state="failed"}) > 0
         for: 5m
         labels: {severity: info}
         annotations:
           summary: Jobs have used all their attempts.
-          runbook: docs/runbook.md#quoratedeadletters
+          runbook: docs/operations/runbook.md#quoratedeadletters
       - alert: QuorateRestarted
         expr: changes(quorate_start_time_seconds[15m]) > 0
         for: 0m
         labels: {severity: info}
         annotations:
           summary: A node has restarted.
-          runbook: docs/runbook.md#quoraterestarted
+          runbook: docs/operations/runbook.md#quoraterestarted

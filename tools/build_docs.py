@@ -167,7 +167,7 @@ def navigation(current: Path, titles: dict[Path, str], root: Path) -> str:
 def reference(root: Path) -> dict[Path, str]:
     """Return the pages of the API reference, which exist only in the site, and the page that lists them."""
     modules = runpy.run_path(str(Path(__file__).with_name("api_reference.py")))["pages"]()
-    front = root / "docs" / "api.md"
+    front = root / "docs" / "reference/api.md"
     listed = "".join(f"\n- [{name}](api/{name}.md)" for name in modules)
     texts = {root / "docs" / "api" / f"{name}.md": text for name, text in modules.items()}
     return {front: front.read_text(encoding="utf-8") + listed, **texts}

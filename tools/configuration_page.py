@@ -1,4 +1,4 @@
-"""Writes docs/configuration.md from the fields of the configuration and the comments above them.
+"""Writes docs/reference/configuration.md from the fields of the configuration and the comments above them.
 
 python tools/configuration_page.py          writes the page
 """
@@ -15,14 +15,14 @@ from quorate.server import RELOADABLE, Config
 from quorate.server.config import eviction, keyspaces
 from quorate.server.config import schema as config
 
-PAGE = Path(__file__).parents[1] / "docs" / "configuration.md"
+PAGE = Path(__file__).parents[1] / "docs" / "reference/configuration.md"
 
 HEAD = """# Configuration
 
 <!-- Written by tools/configuration_page.py from the fields themselves: change them there. -->
 
 One node is described by one TOML file: `quorate serve --config node.toml`. Keys marked *Reloadable* change
-[without a restart](upgrades.md#change-settings).
+[without a restart](../operations/upgrades.md#change-settings).
 
 ```toml
 node = 1
@@ -45,13 +45,14 @@ http = "127.0.0.1:7180"
 3 = "10.0.0.3:6380"
 ```
 
-`quorate init` [writes such files](deployment.md#create-a-cluster), with TLS and passwords. Strings may contain
+`quorate init` [writes such files](../operations/deployment.md#create-a-cluster), with TLS and passwords.
+Strings may contain
 references, also where a number is expected: `node = "${env:NODE}"`. A missing or empty value is an error.
 
 `${env:NAME}` is an environment variable, `${dir}` the directory of the configuration, and `${file:PATH}` the content
 of a file without surrounding white space. A relative `PATH` starts at `${dir}`.
 
-See also [Files and paths](files.md).
+See also [Files and paths](../operations/files.md).
 """
 
 TABLES: tuple[type, ...] = (

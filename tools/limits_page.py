@@ -1,4 +1,4 @@
-"""Write docs/limits.md from limits_page.txt and the code: python tools/limits_page.py [TARGET].
+"""Write docs/reference/limits.md from limits_page.txt and the code: python tools/limits_page.py [TARGET].
 
 To add a limit, add its row to limits_page.txt. The text contains no values, only these references:
 
@@ -16,7 +16,7 @@ from typing import Any
 from django.conf import settings
 
 TEMPLATE = Path(__file__).with_suffix(".txt")
-PAGE = Path(__file__).parents[1] / "docs" / "limits.md"
+PAGE = Path(__file__).parents[1] / "docs" / "reference/limits.md"
 REFERENCE = re.compile(r"\{([\w.]+):([\w.]+)\}")
 
 

@@ -6,7 +6,7 @@ Run it through `make release`, which installs its tools and runs the checks firs
 2. Run `make soak FRESH=1`, `make acceptance FRESH=1` and `make release`.
 3. Record the public names with `tools/surface.py record`, and the data with `tests/releases/stored.py` and
    each `tests/releases/*/sources.py`. Nothing in that data may expire before 2100. Add the release to the tests in
-   `tests/releases` and to the table in docs/releases.md.
+   `tests/releases` and to the table in docs/reference/versions.md.
 4. Tag the commit `vVERSION`, and publish `dist/`.
 """
 

@@ -17,7 +17,7 @@ from quorate.runtime import free_address
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 DOCS = Path(__file__).parents[2] / "docs"
-START = (DOCS / "getting-started.md").read_text("utf-8")
+START = (DOCS / "start/keys-and-jobs.md").read_text("utf-8")
 
 
 def blocks(text, language):
@@ -68,7 +68,7 @@ until redis-cli -p {redis} set shop:old imported; do sleep 0.1; done
 ```"""
     read = f"REDISCLI_AUTH=$QUORATE_PASSWORD redis-cli -p {first} --tls --cacert cluster/ca.pem"
     stop = 'kill "${pid[@]}"'
-    text = START + (DOCS / "growing.md").read_text("utf-8")
+    text = START + (DOCS / "start/growing-into-ranges.md").read_text("utf-8")
     for written, used in {
         "init cluster": f"init cluster --port {first}",
         "8000": str(web),
@@ -84,4 +84,4 @@ until redis-cli -p {redis} set shop:old imported; do sleep 0.1; done
 def test_every_step_of_the_first_cluster_works(tmp_path):
     program("redis-cli", package="redis-tools")
     program("curl", package="curl")
-    assert follow((DOCS / "first-cluster.md").read_text("utf-8"), tmp_path) > 10
+    assert follow((DOCS / "operations/first-cluster.md").read_text("utf-8"), tmp_path) > 10

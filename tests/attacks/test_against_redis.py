@@ -1,4 +1,4 @@
-"""Rules mean the same as in Redis 7.0, except for the differences that docs/security.md lists."""
+"""Rules mean the same as in Redis 7.0, except for the differences that docs/operations/security.md lists."""
 
 from itertools import product
 

@@ -1,4 +1,4 @@
-"""The steps of docs/security.md with real nodes, the command line and redis-py."""
+"""The steps of docs/operations/security.md with real nodes, the command line and redis-py."""
 
 import re
 import signal
@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 
 def test_the_threat_model_names_existing_tests():
     sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
-    names = re.findall(r"`(test_\w+)`", (ROOT / "docs" / "security.md").read_text())
+    names = re.findall(r"`(test_\w+)`", (ROOT / "docs" / "operations/security.md").read_text())
     assert [name for name in names if f"def {name}(" not in sources] == []
 
 

@@ -152,7 +152,7 @@ def mc(tmp_path, monkeypatch):
 @pytest.mark.soak
 @pytest.mark.parametrize("may_delete", [True, False])
 def test_the_documented_rights_suffice_with_object_lock(mc, make_cluster, tmp_path, may_delete):
-    page = (Path(__file__).parents[2] / "docs/backup-storage.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/operations/backup-storage.md").read_text()
     policy = json.loads(re.search(r"```json(.*?)```", page, re.DOTALL)[1])
     if not may_delete:
         policy["Statement"][1]["Action"].remove("s3:DeleteObject")

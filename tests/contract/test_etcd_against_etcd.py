@@ -52,7 +52,7 @@ class Requests(random.Random):
         return self.span() | {"target": target, "result": self.randrange(4), name: value}
 
     def branch(self, depth: int) -> list[dict[str, Any]]:
-        # etcd overlooks some keys that change twice (docs/etcd.md), so deletions are simple here.
+        # etcd overlooks some keys that change twice (docs/keys/etcd-port.md), so deletions are simple here.
         first, last = sorted(self.sample(range(6), 2))
         delete = {"key": KEYS[first]} | self.some(0.5, range_end=KEYS[last], prev_kv=True)
         steps = [{"request_put": self.put()}, {"request_put": self.put()}, {"request_range": self.range()}]

@@ -49,7 +49,7 @@ def test_a_daemon_does_not_outlive_a_killed_trial():
 @pytest.mark.real
 @pytest.mark.parametrize("name", ["valkey", "patroni", "galera", "rabbitmq"])
 def test_a_system_plays_with_the_expected_result(name, tmp_path):
-    """The verdict of Patroni depends on timing; see docs/trials.md."""
+    """The verdict of Patroni depends on timing; see docs/lab/trials.md."""
     status, page = league(name, tmp_path), (tmp_path / "index.html").read_text()
     assert f"{name}-inserts/history.jsonl" in page
     if name != "patroni":

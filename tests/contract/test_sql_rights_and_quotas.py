@@ -1,4 +1,4 @@
-"""The users and quotas of docs/security.md allow ordinary work."""
+"""The users and quotas of docs/operations/security.md allow ordinary work."""
 
 import json
 import signal

@@ -266,7 +266,7 @@ def test_an_adapter_needs_five_methods(tmp_path: Path) -> None:
 
 
 def test_the_example_adapter_passes_the_correct_server_and_detects_the_incorrect_one(tmp_path: Path) -> None:
-    """docs/trials.md refers to this example."""
+    """docs/lab/trials.md refers to this example."""
     example = runpy.run_path(str(ROOT / "examples" / "trial_of_own_server" / "adapter.py"), run_name="example")
     careful = example["try_it"](tmp_path / "careful", duration_s=3.0)
     assert careful.verdict == "valid"

@@ -75,7 +75,7 @@ def test_importing_the_packages_loads_no_old_code():
 
 
 def test_the_page_lists_every_old_name():
-    page = (Path(__file__).parents[2] / "docs" / "deprecated.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs" / "older/deprecated-names.md").read_text(encoding="utf-8")
     members = [".".join(path.split(".")[-2:]) for paths in OLD_MEMBERS.values() for path in paths if "__" not in path]
     names = [name for package, name in NAMES if package != "quorate.lab.scale"]
 

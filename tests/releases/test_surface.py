@@ -8,7 +8,7 @@ import pytest
 from tests.releases.trees import FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python
 
 TOOL = runpy.run_path(str(ROOT / "tools" / "surface.py"))
-SUPPORTED = set(re.findall(r"`(quorate[\w.]*)`", (ROOT / "docs" / "api.md").read_text(encoding="utf-8")))
+SUPPORTED = set(re.findall(r"`(quorate[\w.]*)`", (ROOT / "docs" / "reference/api.md").read_text(encoding="utf-8")))
 
 
 @pytest.fixture(scope="module")

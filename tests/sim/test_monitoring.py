@@ -130,7 +130,7 @@ def test_names_need_the_password(seen, path):
     assert [b"private" in body for _, _, body in answers] == [False, True, False, False]
 
 
-@pytest.mark.parametrize("file", ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/runbook.md"])
+@pytest.mark.parametrize("file", ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/operations/runbook.md"])
 def test_only_real_metrics_are_named(seen, file):
     named = set(re.findall(r"(?<!:)(?<!manage.py )quorate_(\w+)", (ROOT / file).read_text()))
     assert named - {key[0] for key in samples(seen["loaded"])} - HELP.keys() == set()
@@ -140,8 +140,10 @@ def test_every_alert_has_its_section_and_one_severity():
     rules = yaml.safe_load((ROOT / "monitoring/alerts.yml").read_text())["groups"][0]["rules"]
     alerts = {rule["alert"]: rule for rule in rules if "alert" in rule}
     for name, rule in alerts.items():
-        assert rule["annotations"]["runbook"] == f"docs/runbook.md#{name.lower()}"
-        assert f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/runbook.md").read_text()
+        assert rule["annotations"]["runbook"] == f"docs/operations/runbook.md#{name.lower()}"
+        assert (
+            f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/operations/runbook.md").read_text()
+        )
     source = "".join((ROOT / f"src/quorate/server/{name}.py").read_text() for name in ("monitor", "deadlines"))
     for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', source):
         assert alerts[name]["labels"]["severity"] == severity

@@ -225,7 +225,7 @@ def test_each_package_says_what_is_public(package: Path) -> None:
     """A supported package has an `__all__`; an internal one offers what it imports. Neither list is endless."""
     names = exports(package / "__init__.py")
     if names is None:
-        assert f"`quorate.{package.name}`" not in (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+        assert f"`quorate.{package.name}`" not in (ROOT / "docs" / "reference/api.md").read_text(encoding="utf-8")
         imports = [node for node in tree_of(package / "__init__.py").body if isinstance(node, ast.ImportFrom)]
         names = [alias.asname or alias.name for node in imports for alias in node.names]
 

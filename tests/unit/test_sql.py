@@ -215,7 +215,13 @@ def test_cursors_and_scripts(auto):
 
 
 def test_the_documented_program_runs(capsys):
-    exec((Path(__file__).parents[2] / "docs" / "sql-tables.md").read_text().split("```")[1].removeprefix("python"), {})
+    exec(
+        (Path(__file__).parents[2] / "docs" / "sql/tables-in-ranges.md")
+        .read_text()
+        .split("```")[1]
+        .removeprefix("python"),
+        {},
+    )
     assert capsys.readouterr().out == "[('ada',)]\n"
 
 

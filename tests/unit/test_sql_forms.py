@@ -51,7 +51,9 @@ def sql(opened):
     }.items(),
 )
 def test_what_needs_postgresql_is_refused_by_name(sql, text, name):
-    with pytest.raises(sqlite3.NotSupportedError, match=f"{name}.*keep your PostgreSQL: see docs/tickets.md"):
+    with pytest.raises(
+        sqlite3.NotSupportedError, match=f"{name}.*keep your PostgreSQL: see docs/services/beside-postgresql.md"
+    ):
         sql.execute(text)
 
 

@@ -211,7 +211,7 @@ async def connect(
     Args:
         url: "quorate://host:port,host:port": Redis addresses of some nodes; the client gets the others from them.
             "user:password@" may precede them, percent-encoded.
-        user: The user that logs in; see docs/security.md.
+        user: The user that logs in; see docs/operations/security.md.
         password: Password of this user, if the cluster has one.
         timeout: Time after which an operation fails. The error says whether it may have happened.
         certificate: PEM file with this client's certificate, if the nodes need one.

@@ -1,4 +1,4 @@
-"""Backups of clusters, stopped nodes and embedded stores, with point-in-time restore; see docs/backups.md.
+"""Backups of clusters, stopped nodes and embedded stores, with point-in-time restore; see docs/operations/backups.md.
 
 A node takes the backups, because a separate program needs a login and supervision, and is lost with its machine. It
 uses a child process, so that compression or a hanging repository cannot delay requests.

@@ -24,7 +24,9 @@ ResultsFile = Annotated[
 
 
 def check(
-    history: Annotated[Path | None, typer.Argument(help="A recorded history; see docs/checking.md.")] = None,
+    history: Annotated[
+        Path | None, typer.Argument(help="A recorded history; see docs/lab/checking-histories.md.")
+    ] = None,
     model: Annotated[
         str | None, typer.Option(help="kv, list-append, …; all: every consistency model; default: detected.")
     ] = None,

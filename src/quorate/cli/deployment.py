@@ -80,7 +80,7 @@ def init(
 
 def serve(
     config: Annotated[
-        Path, typer.Option(help="The node's TOML file (see docs/configuration.md).", envvar="QUORATE_CONFIG")
+        Path, typer.Option(help="The node's TOML file (see docs/reference/configuration.md).", envvar="QUORATE_CONFIG")
     ],
     verbose: Annotated[bool, typer.Option("--verbose", help="Write debug messages to standard error.")] = False,
     log_json: Annotated[bool, typer.Option("--log-json", help="Write each log line as a JSON object.")] = False,

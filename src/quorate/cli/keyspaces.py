@@ -22,7 +22,7 @@ keyspaces = typer.Typer(help="Check the declared keyspaces.", no_args_is_help=Tr
 
 @keyspaces.command("check")
 def check_keyspaces(
-    file: Annotated[Path, typer.Argument(help="A node's TOML file (see docs/configuration.md).")],
+    file: Annotated[Path, typer.Argument(help="A node's TOML file (see docs/reference/configuration.md).")],
     show: Annotated[
         bool, typer.Option("--show", help="For each refusal, show a minimal simulated history with the anomaly.")
     ] = False,

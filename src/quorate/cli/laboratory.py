@@ -12,7 +12,9 @@ Seed = Annotated[int, typer.Option("--seed", help="Random seed.")]
 
 
 def trial(
-    system: Annotated[str, typer.Option(help="A name (etcd, …) or a cluster's URL; see docs/trials.md.")] = "quorate",
+    system: Annotated[
+        str, typer.Option(help="A name (etcd, …) or a cluster's URL; see docs/lab/trials.md.")
+    ] = "quorate",
     workload: Annotated[str, typer.Option(help="registers or inserts.")] = "registers",
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, max=9)] = 5,
     duration: Annotated[float, typer.Option(help="Seconds of load.", min=1, max=86_400)] = 30.0,
@@ -114,7 +116,7 @@ def _counts(clients: str) -> tuple[int, ...]:
 def show(
     name: Annotated[str, typer.Argument(help="A demonstration. Without one, all are listed.")] = "",
     arguments: Annotated[
-        list[str] | None, typer.Argument(help="A seed, a schedule, a history or a file: docs/tour.md.")
+        list[str] | None, typer.Argument(help="A seed, a schedule, a history or a file: docs/lab/tour.md.")
     ] = None,
     code: Annotated[bool, typer.Option("--code", help="Print its code instead of running it.")] = False,
 ) -> None:

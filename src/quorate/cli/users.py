@@ -34,7 +34,9 @@ def list_users(access: Access) -> None:
     for line in access.ask(b"ACL", b"LIST"):
         echo(" ".join("#…" if word[0] == "#" else word for word in line.decode().split()[1:]))
         if line.startswith(b"user default on nopass"):
-            echo("warning: clients need no password; see docs/security.md to close the user default", err=True)
+            echo(
+                "warning: clients need no password; see docs/operations/security.md to close the user default", err=True
+            )
 
 
 @app.command("set", context_settings={"ignore_unknown_options": True})

@@ -23,7 +23,9 @@ async def move_keys(
     force: bool = False,
     report: Callable[[MoveStatus], None] = lambda _status: None,
 ) -> MoveStatus:
-    """Move the keys of a keyspace with `move_in = true` out of the default keyspace; see docs/moving.md.
+    """Move the keys of a keyspace with `move_in = true` out of the default keyspace.
+
+    See docs/keys/moving-between-keyspaces.md.
 
     The cluster continues a move if this call is interrupted. It can be repeated at any time.
 

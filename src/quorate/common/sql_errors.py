@@ -94,4 +94,4 @@ def add_sqlstate(cause: BaseException, error: Exception) -> None:
 
 def unsupported(what: str) -> NotSupportedError:
     """Return the error for a feature."""
-    return NotSupportedError(f"{what} is not supported; docs/sql-tables.md lists what is")
+    return NotSupportedError(f"{what} is not supported; docs/sql/tables-in-ranges.md lists what is")

@@ -9,7 +9,7 @@ from quorate.kernel.errors import QuorateError
 T = TypeVar("T")
 
 FORMAT: Final = 5
-"""The newest format of commands, states and frames that this version supports; see docs/releases.md."""
+"""The newest format of commands, states and frames that this version supports; see docs/reference/versions.md."""
 
 
 class Malformed(QuorateError):

@@ -84,5 +84,5 @@ def _member(path: str, kind: str, target: _Target, replacement: str) -> Any:
 
     function: Any = call_async if kind == "async" else call
     function.__wrapped__, function.__qualname__, function.__name__ = target, path, path.partition(".")[2]
-    function.__doc__ = "Deprecated; see docs/deprecated.md."
+    function.__doc__ = "Deprecated; see docs/older/deprecated-names.md."
     return property(function) if kind == "property" else classmethod(function) if kind == "class" else function

@@ -60,7 +60,7 @@ def write_local_configs(
         _write_secret(
             path,
             f"""{LOCAL_HEADER}
-# Every key is explained in docs/configuration.md.
+# Every key is explained in docs/reference/configuration.md.
 node = {node}
 cluster = "local"
 data = "${{dir}}/node-{node}"

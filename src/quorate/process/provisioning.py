@@ -185,7 +185,7 @@ def _write_node(directory: Path, config: Table, host: str) -> None:
 
 
 def _write_config(path: Path, config: Table) -> None:
-    _write_secret(path, "# See docs/configuration.md.\n" + "".join(_toml_lines(config)))
+    _write_secret(path, "# See docs/reference/configuration.md.\n" + "".join(_toml_lines(config)))
 
 
 def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 Measured on one node with a third of a core, under `redis-benchmark -c 8 -P 1000` with ZADD of random members: the SET
 of another client takes 27 ms in the median with pacing, and 2 s without. The pipelines lose half of their rate there,
-and a quarter in the load of docs/benchmarks.md.
+and a quarter in the load of docs/reference/benchmarks.md.
 
 The log is a queue: a new write waits until all writes before it are applied. So while applying is slow, the rest of a
 pipeline waits in its own connection instead. Time on the network and in syncs does not count, because more writes in

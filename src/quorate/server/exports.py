@@ -178,7 +178,9 @@ class Exports:
         """Run a subcommand."""
         self._used_at = self._clock.now()
         if self._context.config.audit:
-            raise Refused("an audit log is backed up by copying the directory of a stopped node; see docs/backups.md")
+            raise Refused(
+                "an audit log is backed up by copying the directory of a stopped node; see docs/operations/backups.md"
+            )
         match args:
             case [b"DESCRIBE"]:
                 self.keep_recent()

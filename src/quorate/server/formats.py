@@ -11,7 +11,7 @@ differ. A cluster of the first release has one more, which like the initial form
 To change a format, raise `FORMAT` once per release. Declare new commands with `since=`, make new effects depend on
 `store.format`, and ask `links.version_of(peer)` before you send a new frame. Settings that change the meaning of
 commands belong in `Formats.settings`. A changed file gets a new number, a reader for the old one, and a row in
-docs/releases.md. List internal records below. This version reads data with or without each of them.
+docs/reference/versions.md. List internal records below. This version reads data with or without each of them.
 
 Commits between the first two releases also used the number 1 with other meanings, so a converted checkpoint has the
 number 0 until the last entry of cf03c0e is applied. HyperLogLogs keep their first format if the system key

@@ -87,4 +87,4 @@ def sql_error(sqlstate: str, text: str) -> sqlite3.Error:
 def needs_postgresql(what: str, advice: str = "") -> sqlite3.Error:
     """Return the error for a feature that Quorate leaves to PostgreSQL."""
     start = "; ".join(filter(None, [f"{what} is not supported", advice]))
-    return sql_error("0A000", f"{start}. If you need it, keep your PostgreSQL: see docs/tickets.md")
+    return sql_error("0A000", f"{start}. If you need it, keep your PostgreSQL: see docs/services/beside-postgresql.md")

@@ -1,4 +1,4 @@
-"""Copies data into a cluster from Redis, etcd and files, and out of it into files; see docs/moving-in.md.
+"""Copies data into a cluster from Redis, etcd and files, and out of it into files; see docs/keys/import-and-export.md.
 
 The reader of RDB files is our own.
 rdb-py omits streams and the expiry of fields, and rdbtools has had no release since 2020.

@@ -1,6 +1,6 @@
 """The simulator finds public bugs in the releases that had them, and blames no release that is correct.
 
-With `-s` the test prints the rows of docs/schedules.md.
+With `-s` the test prints the rows of docs/testing/event-loop-orders.md.
 """
 
 import json
@@ -80,7 +80,7 @@ def test_a_fixed_release_that_fails_also_fails_on_asyncio(case):
 
 
 def test_the_installed_aiohttp_still_loses_the_wake_up():
-    """When this fails, a release has the fix: report it in docs/schedules.md."""
+    """When this fails, a release has the fix: report it in docs/testing/event-loop-orders.md."""
     assert run_with([], "lost_wake_ups.py", "aiohttp") == {"early": False, "between": True}
 
 

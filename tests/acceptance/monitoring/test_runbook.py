@@ -35,7 +35,9 @@ from tests.contract.postgresql.server import new_database
 pytestmark = [pytest.mark.soak, pytest.mark.real]
 
 ROOT = Path(__file__).parents[3]
-SECTIONS = dict(part.split("\n", 1) for part in (ROOT / "docs/runbook.md").read_text().split("\n## Quorate")[1:])
+SECTIONS = dict(
+    part.split("\n", 1) for part in (ROOT / "docs/operations/runbook.md").read_text().split("\n## Quorate")[1:]
+)
 STEPS = {name: text.split("```")[1].splitlines()[1:] for name, text in SECTIONS.items() if "```" in text}
 SHORTER = {r"for: \w+": "for: 0s", r"\[15m\]": "[20s]", r"\[\d+[mhd]\]": "[6s]", r"86400\)": "1)", "> 10000": "> 20"}
 SHORTER |= {r"> (26|9 \* 24) \* 3600": "> 30", " offset 9d": ""}

@@ -12,7 +12,7 @@ from quorate.sql.alchemy.engines import QuorateDialect
 # The scheme "quorate" is the earlier dialect for PostgreSQL.
 SCHEME = sys.argv[1]
 BACKEND = "sqlite" if SCHEME == "sqlite" else "postgresql"
-# What docs/sqlalchemy.md lists as missing, by the names that the suite has for it.
+# What docs/sql/sqlalchemy.md lists as missing, by the names that the suite has for it.
 MISSING = """schemas schema_create_delete cross_schema_fk_reflection default_schema_name_switch
     two_phase_transactions time_timezone fetch_ties hstore citext range_types multirange_types"""
 

@@ -63,7 +63,7 @@ class Bucket:
 
     def deny(self, action, names):
         """Grant the documented rights, except one action on some objects."""
-        page = (ROOT / "docs/backup-storage.md").read_text()
+        page = (ROOT / "docs/operations/backup-storage.md").read_text()
         policy = json.loads(page.split("```json")[1].split("```")[0])
         resources = [f"arn:aws:s3:::acme/quorate/{name}" for name in names]
         policy["Statement"].append({"Effect": "Deny", "Action": [action], "Resource": resources})

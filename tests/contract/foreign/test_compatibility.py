@@ -1,4 +1,4 @@
-"""Small programs on widely used libraries, each with a planted bug. They generate docs/simulated-libraries.md.
+"""Small programs on widely used libraries, each with a planted bug. They generate docs/testing/simulated-libraries.md.
 
 The docstring of a program names its bug. Libraries are imported on first use, which keeps the collection of tests fast.
 """
@@ -601,7 +601,7 @@ def test_the_bug_is_found_and_replayed_and_the_fix_passes(library: str) -> None:
 
 
 def test_the_page_lists_these_programs(request: pytest.FixtureRequest) -> None:
-    page, rule = ROOT / "docs" / "simulated-libraries.md", "writes this list:\n\n"
+    page, rule = ROOT / "docs" / "testing/simulated-libraries.md", "writes this list:\n\n"
     rows = ",\n".join(sorted(CASES)) + ".\n"
     if request.config.getoption("--rewrite"):
         page.write_text(page.read_text().partition(rule)[0] + rule + rows)

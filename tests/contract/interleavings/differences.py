@@ -1,4 +1,4 @@
-"""Compares the moves of Quorate with those of PostgreSQL, and recognises the differences in docs/sql-transactions.md.
+"""Compares the moves of Quorate with those of PostgreSQL, and recognises the differences in docs/sql/transactions.md.
 
 Where possible, PostgreSQL plays the scenario again and imitates the documented behaviour in one move, so that the rest is
 compared too. The other kinds change which transaction waits or fails, and end the comparison.

@@ -304,7 +304,7 @@ def check_raw(site: Site) -> Checks:
             plan = transact(sql, f"EXPLAIN QUERY PLAN SELECT * FROM notes WHERE {where}")
             yield f"{index} serves {where}", "SCAN notes" in str(plan) and plan, False
         yield from as_postgresql(site.root, "raw", ask_raw(sql))
-    with open_sql(site.db, name) as sql:  # the forms that docs/sql-schemas.md promises
+    with open_sql(site.db, name) as sql:  # the forms that docs/sql/schemas.md promises
         found = transact(sql, "SELECT made, json(tags), is_off FROM notes JOIN stays USING (id) WHERE id = 4")
         yield "without a dialect", found, [("2026-04-07 12:00:00", '["a","B"]', 1)]
         yield "its checks", bool(error_of(transact, sql, "UPDATE notes SET fee = 0.001")), True

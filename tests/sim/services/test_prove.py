@@ -79,7 +79,7 @@ def test_the_printed_test_fails_until_the_mistake_is_fixed(request: pytest.Fixtu
     edit(UNFENCED)
     result = CliRunner().invoke(app, ["prove", "shop.py:book"])
     assert result.exit_code == 1
-    check_page("quorate prove shop.py:book", result.output, request, ROOT / "docs" / "prove.md")
+    check_page("quorate prove shop.py:book", result.output, request, ROOT / "docs" / "testing/prove.md")
     test = textwrap.dedent(result.output.partition("replays it:\n")[2]) + "test_book()"
     with pytest.raises(AssertionError, match="pass while_held="):
         exec(test, {})

@@ -31,7 +31,7 @@ def write_earlier(directory, data, node=1):
     """Write a file as `quorate up` did, with --dir in `data`."""
     Path(directory).mkdir(exist_ok=True)
     Path(directory, f"node-{node}.toml").write_text(
-        "# A node of a local cluster; every key is explained in docs/configuration.md.\n"
+        "# A node of a local cluster; every key is explained in docs/reference/configuration.md.\n"
         f'node = {node}\ncluster = "local"\ndata = "{data}"\n\n[peers]\n{node} = "127.0.0.1:7100"\n'
     )
 

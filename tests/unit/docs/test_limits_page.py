@@ -1,4 +1,4 @@
-"""docs/limits.md shows the values of the code."""
+"""docs/reference/limits.md shows the values of the code."""
 
 import re
 import runpy

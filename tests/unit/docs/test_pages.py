@@ -146,7 +146,7 @@ def test_every_command_that_a_page_shows_exists(site: dict[str, Any]) -> None:
         for page in site["pages"]()
         for name, member in shown.findall(page.read_text(encoding="utf-8"))
         if name not in known
-        or (known[name].hidden and page.name not in ("CHANGELOG.md", "deprecated.md"))
+        or (known[name].hidden and page.name not in ("CHANGELOG.md", "deprecated-names.md"))
         or (member and name in _GROUPS and member not in _GROUPS[name])
     ]
     assert found == []
@@ -181,6 +181,6 @@ def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
         return [set(re.findall(r"\d[\d,]*\d", row)) for row in re.findall(r"^\|.*?\|(.*\d.*)", text, re.MULTILINE)]
 
     quoted = rows((ROOT / "README.md").read_text(encoding="utf-8").split("## Figures")[1].split("\n## ")[0])
-    measured = rows((ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8"))
+    measured = rows((ROOT / "docs" / "reference/benchmarks.md").read_text(encoding="utf-8"))
     assert quoted
     assert [row for row in quoted if not any(row <= other for other in measured)] == []

@@ -8,7 +8,9 @@ import pytest
 
 from quorate.api.urls import _close_clients
 
-PAGES = sorted(path for path in (Path(__file__).parents[3] / "docs" / "services").glob("*.md") if path.stem != "README")
+FOLDER = Path(__file__).parents[3] / "docs" / "services"
+NO_SERVICES = ("README", "beside-postgresql", "resilience")
+PAGES = sorted(path for path in FOLDER.glob("*.md") if path.stem not in NO_SERVICES)
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 
 

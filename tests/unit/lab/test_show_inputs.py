@@ -86,7 +86,7 @@ def test_burn_rates_follow_the_rules(tmp_path):
 
 def test_an_installed_package_reads_the_rules_that_came_with_it(tmp_path, monkeypatch):
     (share := tmp_path / "share/quorate/monitoring").mkdir(parents=True)
-    (share / "alerts.yml").write_text(RULES.replace("14.4 *", "10 *").replace("docs/runbook.md", "wiki"))
+    (share / "alerts.yml").write_text(RULES.replace("14.4 *", "10 *").replace("docs/operations/runbook.md", "wiki"))
     lock = SimpleNamespace(name="requirements.lock", locate=lambda: share.parent / "requirements.lock")
     monkeypatch.setattr(shipped, "__file__", str(tmp_path / "lib/site-packages/quorate/runtime/shipped.py"))
     monkeypatch.setattr(metadata, "files", lambda _name: [lock])

@@ -65,7 +65,7 @@ def test_addresses_may_be_ipv6() -> None:
 
 def test_the_page_of_the_configuration_is_up_to_date_and_explains_every_key() -> None:
     page: str = runpy.run_path(str(ROOT / "tools" / "configuration_page.py"))["page"]()
-    assert (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8") == page, (
+    assert (ROOT / "docs" / "reference/configuration.md").read_text(encoding="utf-8") == page, (
         "run: python tools/configuration_page.py"
     )
     rows = [row.split(" | ") for row in page.splitlines() if row.startswith("| `") and not row.startswith("| `$")]

@@ -3,7 +3,7 @@
 Everyone who wants a name puts the key NAME/LEASE, and the oldest key wins. A waiter watches only the key before its
 own, so a release wakes one waiter. Clients that do this by themselves, such as `etcdctl lock`, use the same keys.
 
-Source: etcd 3.5, "API reference: concurrency". Deviations: docs/etcd.md.
+Source: etcd 3.5, "API reference: concurrency". Deviations: docs/keys/etcd-port.md.
 """
 
 import asyncio

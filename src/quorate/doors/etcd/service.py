@@ -75,7 +75,9 @@ class Service:
         elif not self._replica.has_caught_up():
             raise etcd.EtcdError(Code.UNAVAILABLE, "this node is getting its data back; use another node")
         elif call.name not in etcd.METHODS:
-            raise etcd.EtcdError(Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/etcd.md")
+            raise etcd.EtcdError(
+                Code.UNIMPLEMENTED, f"Quorate does not implement {call.name}; see docs/keys/etcd-port.md"
+            )
         elif call.name not in STREAMING or call.name == "Observe":
             if (tracer := self._replica.tracer) and (parent := call.headers.get(b"traceparent")):
                 context = TraceContext.parse(parent, call.headers.get(b"tracestate", b""))

@@ -50,7 +50,7 @@ class RespConfig:
     stop_timeout: Duration = Duration(2 * SECOND)
     # The service names that SENTINEL MASTERS lists.
     sentinel_names: tuple[str, ...] = ("mymaster",)
-    # Deprecated; see docs/deprecated.md.
+    # Deprecated; see docs/older/deprecated-names.md.
     output_bytes_max: int = 256 << 20
     push_bytes_max: int = 32 << 20
 

@@ -180,7 +180,7 @@ class Source:
         if self._needs_inputs and not path.exists():
             raise UsageError(
                 f"{self.name} needs arguments; write `{self.name} = Scenario(inputs=[…])` into {path.name}, "
-                "next to its file (see docs/prove.md)"
+                "next to its file (see docs/testing/prove.md)"
             )
         try:
             found = runpy.run_path(str(path)).get(self.name) if path.exists() else Scenario()

@@ -1,6 +1,6 @@
 """The interface between a trial and the system under test: a system with five methods and its client.
 
-To test another server, implement these methods in a subclass (docs/trials.md links to an example). The trial handles
+To test another server, implement these methods in a subclass (docs/lab/trials.md has an example). The trial handles
 time, faults, recording and the verdict; an adapter only starts and stops its server and sends requests to it.
 """
 

@@ -1,1 +1,1 @@
-"""The audit log that several organisations share; see docs/audit.md."""
+"""The audit log that several organisations share; see docs/keys/audit-log.md."""

@@ -27,7 +27,7 @@ class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dns: str = ""
     # etcd clients, gRPC and JSON; needs the extra `etcd`.
     etcd: str = ""
-    # PostgreSQL clients, such as psql; see docs/postgresql-port.md. Only `quorate serve` and `quorate up` open it.
+    # PostgreSQL clients, such as psql; see docs/sql/postgresql-port.md. Only `quorate serve` and `quorate up` open it.
     postgresql: str = ""
 
 
@@ -73,7 +73,7 @@ class Log(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Access(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[access]: who may use this node; see docs/security.md."""
+    """[access]: who may use this node; see docs/operations/security.md."""
 
     # Users of this node: name → rules as in ACL SETUSER, such as default = "off". Those for `default` and `admin` are
     # added to what their passwords define. ACL SETUSER cannot change these users.
@@ -111,7 +111,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Memory of each group for values that are also on disk, instead of its share of `storage.memory_bytes_max`.
     # 0: that share.
     cache_bytes_max: int = 0
-    # Deprecated; see docs/deprecated.md. The default means that the key is not set.
+    # Deprecated; see docs/older/deprecated-names.md. The default means that the key is not set.
     value_bytes_max: int = 1 << 40
     # Deprecated, in the same way.
     client_output_bytes_max: int = 1 << 40
@@ -176,7 +176,7 @@ class Storage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Tracing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[tracing]: OpenTelemetry traces; see [Tracing](tracing.md)."""
+    """[tracing]: OpenTelemetry traces; see [Tracing](../operations/tracing.md)."""
 
     # URL of a collector for OTLP over HTTP. Default: OTEL_EXPORTER_OTLP_ENDPOINT. Without both, tracing is off.
     endpoint: str = ""

@@ -125,7 +125,8 @@ class Supervisor:
         others = ", ".join(sorted(other for other, one in keyspaces.items() if one.move_in))
         return (
             f"the leader declares no keyspace {name!r} with move_in = true{f', only {others}' if others else ''}. "
-            "Add it to the configuration of all nodes and restart them one after another; see docs/moving.md"
+            "Add it to the configuration of all nodes and restart them one after another; "
+            "see docs/keys/moving-between-keyspaces.md"
         )
 
     async def _begin(self, name: str, *, is_cancelled: bool, is_forced: bool) -> None:

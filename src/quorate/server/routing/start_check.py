@@ -32,7 +32,7 @@ from quorate.server.routing.stored_keys import Found, StoredKeys
 
 log = logging.getLogger("quorate.routing")
 
-_MANUAL: Final = 'See "Changing keyspaces" in docs/keyspaces.md'
+_MANUAL: Final = 'See "Changing keyspaces" in docs/keys/keyspaces.md'
 
 
 def claims_to_vacate(old: Route | None, new: Route | None) -> Iterator[KeyClaim]:

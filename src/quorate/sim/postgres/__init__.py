@@ -1,4 +1,4 @@
-"""A real PostgreSQL server behind a simulated host (docs/simulating-postgresql.md).
+"""A real PostgreSQL server behind a simulated host (docs/testing/simulating-postgresql.md).
 
 A fake would be wrong about locks and isolation, and single-user mode has one session. So a proxy lets one server
 process run at a time, and stops those that wait for a lock with SIGSTOP. The simulator enforces timeouts and finds

@@ -125,10 +125,10 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
         isolation: "read committed", "repeatable read" or "serializable", with row locks as in PostgreSQL. Without
             it, a writer has the whole database.
         dialect: "postgresql" gives values and functions the meaning that they have there, and implies an isolation
-            level. See docs/sql-postgresql.md.
+            level. See docs/sql/types-and-statements.md.
         collation: With that dialect, "C" gives new text columns the order of bytes, unless they name another one.
         timeout: Time for which a statement waits for a lock: 30 s, or 5 s without `isolation`. A handler has no limit.
-        statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql-transactions.md for defaults.
+        statement_timeout: Time that a statement may take; 0 for no limit. See docs/sql/transactions.md for defaults.
         idle_timeout: Time that a transaction may stay open between statements; 0 for no limit.
         connect_timeout: Time for a client's first request for this database; 0 leaves only the client's own limits.
         factory: A subclass of `Database`.

@@ -1,1 +1,1 @@
-"""Tables in ranges: SQLite runs statements on virtual tables, whose rows are keys. See docs/sql-tables.md."""
+"""Tables in ranges: SQLite runs statements on virtual tables, whose rows are keys. See docs/sql/tables-in-ranges.md."""

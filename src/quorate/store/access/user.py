@@ -1,4 +1,4 @@
-"""A user: the result of a list of rules in the syntax of Redis's ACL SETUSER. See docs/security.md."""
+"""A user: the result of a list of rules in the syntax of Redis's ACL SETUSER. See docs/operations/security.md."""
 
 import re
 from collections.abc import Iterable

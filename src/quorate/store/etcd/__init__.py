@@ -3,7 +3,7 @@
 All records are in the system database, which Redis clients cannot select. So checkpoints, snapshots and backups
 contain them without knowing them.
 
-Source: etcd 3.5, "etcd API" and "Data model". Deviations: docs/etcd.md.
+Source: etcd 3.5, "etcd API" and "Data model". Deviations: docs/keys/etcd-port.md.
 """
 
 from quorate.store.etcd import messages
