@@ -1,4 +1,4 @@
-"""Runs the demo, and presents it with the card and the report of a trial."""
+"""Runs the demo."""
 
 import asyncio
 import contextlib
@@ -14,15 +14,13 @@ from quorate.lab.demo.books import Books, check_books
 from quorate.lab.demo.buyers import Buyers
 from quorate.lab.demo.deployment import NODES, Deployment, deployed
 from quorate.lab.demo.faults import ShopFaults
+from quorate.lab.demo.presentation import present
 from quorate.lab.demo.terms import BUYERS, PRICES_CENTS
 from quorate.lab.demo.web import request
 from quorate.lab.load import FaultSpan, availability, latencies, outages, throughput
 from quorate.lab.systems import Leadership
 from quorate.lab.trials import TrialOptions, TrialResult
-from quorate.lab.trials.card import print_card
-from quorate.lab.trials.report import write_report
 
-_TITLE = "A Django shop on three nodes"
 _PHASE_TIMEOUT_S = 240
 
 
@@ -41,20 +39,7 @@ def run_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql:
         runner.run(demo.load(has_bug=has_bug))
         console.print("Waiting for the last jobs, and checking the books.")
         result = demo.judge(runner.run(_final_books(deployment)), directory)
-    hit_count = sum(call.result is True for call in result.calls)
-    title = f"{_TITLE} and PostgreSQL" if on_postgresql else _TITLE
-    texts = {
-        "title": title,
-        "subtitle": f"{len(BUYERS)} buyers · 2 web processes · 2 workers · {result.updates.count} orders · "
-        f"{result.reads.count} pages, {hit_count} from the cache" + " · with the planted bug" * has_bug,
-        "finding": "The books are wrong",
-        "read": "page",
-        "update": "order",
-        "refused": "",
-        "footer": "This file works offline. The history is in history.jsonl, and the final rows are in books.json.",
-    }
-    write_report(result, texts)
-    print_card(console, result, title)
+    present(result, console, has_bug=has_bug, on_postgresql=on_postgresql)
     return result.exit_status
 
 
@@ -170,7 +155,8 @@ class _Demo:
             load_end_ns=end_ns,
             end_ns=end_ns,
             recovery_ns=min(at_ns - healed_ns for at_ns in acknowledged if at_ns >= healed_ns),
-            availability=availability(calls, end_ns=end_ns),
+            # Pages do not count, because the cache may serve them while no order can commit.
+            availability=availability([call for call in calls if call.is_update], end_ns=end_ns),
             throughput=throughput(calls, end_ns=end_ns),
             outages=outages(calls, spans, end_ns=end_ns),
             reads=latencies(calls, updates=False),

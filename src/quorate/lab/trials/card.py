@@ -1,6 +1,7 @@
 """Print the results of a trial: one card, and another for its second act."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from rich.console import Console, Group
 from rich.padding import Padding
@@ -20,6 +21,17 @@ _LEADERS_SHOWN_MAX = 16
 _WITNESS_SHOWN_MAX = 12
 
 
+@dataclass(frozen=True, kw_only=True)
+class LoadWords:
+    """How a card describes its load: a first line with the counts, and the names of the calls and their senders."""
+
+    heading: str
+    counts: str
+    update: str
+    read: str
+    clients: str
+
+
 def print_schedule(console: Console, options: TrialOptions, system: str, planned: Sequence[PlannedFault]) -> None:
     """Print the load and the planned faults."""
     length_s = options.duration / SECOND
@@ -35,11 +47,10 @@ def print_schedule(console: Console, options: TrialOptions, system: str, planned
         console.print("  no faults", highlight=False)
 
 
-def print_card(console: Console, result: TrialResult, title: str = "") -> None:
+def print_card(console: Console, result: TrialResult, title: str = "", words: LoadWords | None = None) -> None:
     """Print the result card of a trial."""
-    body = Group(
-        *_strip_lines(result), Text(), _outage_table(result), Text(), _facts(result), Text(), *_verdict_lines(result)
-    )
+    facts = _facts(result, words or _words_for_keys(result))
+    body = Group(*_strip_lines(result), Text(), _outage_table(result), Text(), facts, Text(), *_verdict_lines(result))
     colour = _COLOURS[result.verdict]
     title = title or f"trial of {result.system}, seed {result.options.seed}"
     console.print(Panel(body, title=Text(title), border_style=colour))
@@ -96,20 +107,26 @@ def facts_grid() -> Table:
     return grid
 
 
-def _facts(result: TrialResult) -> Table:
-    table = facts_grid()
+def _words_for_keys(result: TrialResult) -> LoadWords:
     counts = result.outcomes
-    total = sum(counts.values())
-    table.add_row(
-        "operations",
-        f"{total:,} on {result.key_count} keys: ok {counts.get('ok', 0):,}, fail {counts.get('fail', 0):,}, "
-        f"info {counts.get('info', 0):,}",
+    return LoadWords(
+        heading="operations",
+        counts=f"{sum(counts.values()):,} on {result.key_count} keys: ok {counts.get('ok', 0):,}, "
+        f"fail {counts.get('fail', 0):,}, info {counts.get('info', 0):,}",
+        update="update",
+        read="read",
+        clients="clients and proxies",
     )
+
+
+def _facts(result: TrialResult, words: LoadWords) -> Table:
+    table = facts_grid()
+    table.add_row(words.heading, words.counts)
     if result.error_codes:
         codes = sorted(result.error_codes.items(), key=lambda item: (-item[1], item[0]))
         table.add_row("errors", ", ".join(f"{code} {count:,}" for code, count in codes))
-    table.add_row("updates", _latency_words(result.updates))
-    table.add_row("reads", _latency_words(result.reads))
+    table.add_row(f"{words.update}s", _latency_words(result.updates))
+    table.add_row(f"{words.read}s", _latency_words(result.reads))
     table.add_row("leaders", _leader_words(result))
     recovery = "never" if result.recovery_ns is None else f"{result.recovery_ns / MILLISECOND:,.0f} ms"
     table.add_row(
@@ -117,7 +134,7 @@ def _facts(result: TrialResult) -> Table:
     )
     table.add_row(
         "CPU",
-        f"servers {result.server_cpu:.2f} cores, clients and proxies {result.generator_cpu:.2f} cores",
+        f"servers {result.server_cpu:.2f} cores, {words.clients} {result.generator_cpu:.2f} cores",
     )
     return table
 

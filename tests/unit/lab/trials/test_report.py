@@ -9,6 +9,7 @@ from rich.console import Console
 
 from quorate.check import check
 from quorate.kernel import MILLISECOND, SECOND, NodeId, errors, seconds
+from quorate.lab.demo.presentation import present
 from quorate.lab.histories.files import judge_file
 from quorate.lab.load.recorder import Recorder
 from quorate.lab.load.statistics import availability, latencies, outages, throughput
@@ -17,7 +18,7 @@ from quorate.lab.trials.card import print_card, print_schedule
 from quorate.lab.trials.faults import PlannedFault
 from quorate.lab.trials.nemesis import FaultSpan
 from quorate.lab.trials.options import TrialOptions, TrialResult
-from quorate.lab.trials.report.page import render_report
+from quorate.lab.trials.report.page import render_report, report_data
 
 
 def known_result(*, lost: bool, error: str = "node 2 leads") -> TrialResult:
@@ -125,3 +126,19 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 def test_an_unknown_system_suggests_the_closest_name() -> None:
     with pytest.raises(errors.UsageError, match="did you mean redis"):
         make_system("rediss")
+
+
+def test_seconds_without_an_answer_lower_the_served_share():
+    result = known_result(lost=False)
+    result.availability = [1.0, None, None, 0.5]
+    assert report_data(result)["served"] == 0.375
+
+
+def test_the_demo_counts_orders_without_pages(tmp_path, capsys):
+    result = known_result(lost=False)
+    result.report = tmp_path / "report.html"
+    present(result, Console(width=110), has_bug=False, on_postgresql=False)
+    card = capsys.readouterr().out
+    assert "3 orders: 1 acknowledged, 1 refused, 1 unknown" in card
+    assert "on 2 keys" not in card
+    assert '"total":"3","outcomes":"1 · 1 · 1"' in result.report.read_text()

@@ -6,6 +6,7 @@ const START = 0, END = 1, WORKER = 2, PROCESS = 3, KEY = 4, F = 5, OUTCOME = 6, 
 const GUTTER = 122, LANE = 20, LANES_HEIGHT = 430;
 const FAULT_H = 20, LEADER_H = 20, RATE_H = 64, LATENCY_H = 74, AXIS_H = 22, GAP = 8;
 const FULL = [0, Math.max(D.end_us, 1)];
+const CLIENT = D.texts.client ?? "client", KEY_WORD = D.texts.key ?? "key";
 const witness = new Map();
 let view = FULL.slice(), laneKind = "worker", lanes = [], laneTop = 0, hover = null, colours = {}, filter = "";
 
@@ -47,7 +48,7 @@ function buildLanes() {
     groups.get(id).push(i);
   });
   lanes = [...groups.entries()].sort((a, b) => a[0] - b[0]).map(([id, calls]) => ({
-    name: laneKind === "worker" ? `client ${id}` : D.keys[id],
+    name: laneKind === "worker" ? `${CLIENT} ${id}` : D.keys[id],
     note: laneKind === "worker" ? (D.where[id] || "") : "",
     rows: laneKind === "worker" ? [calls] : stack(calls), calls,
     failing: calls.some((i) => witness.has(i)),
@@ -270,8 +271,8 @@ function showTip(event, i) {
   const tip = $("tip");
   tip.hidden = i === null;
   if (i === null) return;
-  const c = D.calls[i], outcomes = ["ok", "fail: did not happen", "info: may have happened"];
-  tip.replaceChildren(make("b", words(c)), make("div", `${D.keys[c[KEY]]} · client ${c[WORKER]} as process ${c[PROCESS]}${D.where[c[WORKER]] ? `, ${D.where[c[WORKER]]}` : ""}`),
+  const c = D.calls[i], outcomes = ["ok", D.texts.fail ?? "fail: did not happen", D.texts.info ?? "info: may have happened"];
+  tip.replaceChildren(make("b", words(c)), make("div", `${D.keys[c[KEY]]} · ${CLIENT} ${c[WORKER]} as process ${c[PROCESS]}${D.where[c[WORKER]] ? `, ${D.where[c[WORKER]]}` : ""}`),
     make("div", `${(c[START] / 1e6).toFixed(6)} s${c[END] ? ` to ${(c[END] / 1e6).toFixed(6)} s, ${span(c[END] - c[START])}` : ", never answered"}`),
     make("div", outcomes[c[OUTCOME]]));
   if (c[ERROR]) tip.append(make("div", c[ERROR]));
@@ -342,15 +343,18 @@ function fillTexts() {
   $("subtitle").textContent = D.texts.subtitle ?? `${D.nodes} node${D.nodes > 1 ? "s" : ""} · ${D.workers} clients · ${count(D.rate)} operations/s at most · ${D.duration_us / 1e6} s of load · seed ${D.seed}`;
   $("verdict").textContent = D.verdict; $("verdict").classList.add(D.verdict);
   $("reason").textContent = D.finding ? "" : D.reason;
-  const served = D.availability.filter((a) => a !== null), worst = Math.max(0, ...D.outages.map((o) => o.gap_ms));
+  document.querySelector("[data-lanes=worker]").textContent = `by ${CLIENT}`;
+  document.querySelector("[data-lanes=key]").textContent = `by ${KEY_WORD}`;
+  $("filter").placeholder = `filter: ${KEY_WORD} or process`;
+  const worst = Math.max(0, ...D.outages.map((o) => o.gap_ms));
   const tiles = [
-    [count(D.calls.length), `operations on ${count(D.keys.length)} keys`],
-    [`${count(D.outcomes.ok)} · ${count(D.outcomes.fail)} · ${count(D.outcomes.info)}`, "ok · fail · info"],
-    [served.length ? `${(served.reduce((a, b) => a + b, 0) / served.length * 100).toFixed(1)} %` : "none", "served, mean of seconds with answers"],
+    [D.texts.total ?? count(D.calls.length), D.texts.total_label ?? `operations on ${count(D.keys.length)} keys`],
+    [D.texts.outcomes ?? `${count(D.outcomes.ok)} · ${count(D.outcomes.fail)} · ${count(D.outcomes.info)}`, D.texts.outcomes_label ?? "ok · fail · info"],
+    [D.served === null ? "none" : `${(D.served * 100).toFixed(1)} %`, D.texts.served_label ?? "served; a second without an answer counts as 0"],
     [D.outages.length ? `${count(worst)} ms` : "no fault", "longest outage"],
-    [`${ms(D.updates.p50_ns)} · ${ms(D.updates.p99_ns)} ms`, `updates p50 · p99 (max ${ms(D.updates.max_ns)} ms)`],
-    [`${ms(D.reads.p50_ns)} · ${ms(D.reads.p99_ns)} ms`, `reads p50 · p99 (max ${ms(D.reads.max_ns)} ms)`],
-    [`${D.server_cpu} · ${D.generator_cpu}`, "CPU cores: servers · clients and proxies"],
+    [`${ms(D.updates.p50_ns)} · ${ms(D.updates.p99_ns)} ms`, `${D.texts.updates ?? "updates"} p50 · p99 (max ${ms(D.updates.max_ns)} ms)`],
+    [`${ms(D.reads.p50_ns)} · ${ms(D.reads.p99_ns)} ms`, `${D.texts.reads ?? "reads"} p50 · p99 (max ${ms(D.reads.max_ns)} ms)`],
+    [`${D.server_cpu} · ${D.generator_cpu}`, D.texts.cpu_label ?? "CPU cores: servers · clients and proxies"],
   ];
   for (const [big, small] of tiles) { const t = make("div", undefined, "tile"); t.append(make("b", big), make("span", small)); $("tiles").append(t); }
   const legend = [["read", "read"], ["update", "write, cas or increment"], ["refused", "cas refused: value differs"], ["fail", "fail: did not happen"], ["info", "info: may have happened"], ["fault", "fault"]];

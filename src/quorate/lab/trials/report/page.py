@@ -20,7 +20,7 @@ def write_report(result: TrialResult, texts: dict[str, str] | None = None) -> No
 
 
 def render_report(result: TrialResult, texts: dict[str, str] | None = None) -> str:
-    """Return the page as HTML. `texts` replace its title, subtitle, footer, legend and the heading of the finding."""
+    """Return the page as HTML. `texts` replace the words and counts that assume a trial of keys."""
     texts = texts or {}
     parts = {name: _read(name) for name in ("page.html", "page.css", "page.js")}
     # "</script>" in the data would end the script element, so "<" is escaped.
@@ -61,6 +61,7 @@ def report_data(result: TrialResult) -> dict[str, Any]:
         "generator_cpu": round(result.generator_cpu, 2),
         "server_cpu": round(result.server_cpu, 2),
         "availability": result.availability,
+        "served": _served_share(result.availability),
         "throughput": result.throughput,
         "outages": [
             {
@@ -78,6 +79,13 @@ def report_data(result: TrialResult) -> dict[str, Any]:
         "keys": list(keys),
         "calls": [_row(call, keys) for call in result.calls],
     }
+
+
+def _served_share(seconds: list[float | None]) -> float | None:
+    """Return the mean share of served calls over all seconds. A second without any answer counts as 0."""
+    if not seconds:
+        return None
+    return sum(share for share in seconds if share is not None) / len(seconds)
 
 
 def _row(call: Call, keys: dict[str, int]) -> list[Any]:
