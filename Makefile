@@ -1,4 +1,4 @@
-# make demo · test · check · soak · bench · bench-parts · docs      (two commands are enough: make demo, make test)
+# make demo · test · test-all · check · soak · bench · bench-parts · docs      (two commands are enough: make demo, make test)
 PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.ready
@@ -8,7 +8,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # pip would compile these too, and on one core. Like pip, the set-up ignores files that do not compile.
 NEVER_IMPORTED := site-packages/.*(/tests/|ray/(rllib|data|serve|train|tune|llm)/)|site-packages/mypyc?/
 
-.PHONY: demo test acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup audit release
+.PHONY: demo test test-all test-rest acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup audit release
 
 setup: $(STAMP)
 
@@ -41,14 +41,24 @@ $(DEMO_STAMP): requirements.lock pyproject.toml | $(BIN)/python
 demo: $(DEMO_STAMP)
 	@$(BIN)/quorate demo $(if $(filter-out 0,$(BUG)),--bug)
 
+PYTEST := $(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
+
+# Every package, and one real cluster under faults. tests/tiers.py selects the tests.
 test: $(STAMP)
-	@$(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
+	@$(PYTEST) -m "not extended"
+
+# What `make test` leaves out.
+test-rest: $(STAMP)
+	@$(PYTEST) -m extended
+
+test-all: $(STAMP)
+	@$(PYTEST)
 
 # `make acceptance` and `make soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
 PIECES = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \
   $(if $(filter-out 0,$(FRESH)),--fresh) $(if $(filter-out 0,$(STATUS)),--status)
 
-# The complete test suites of other projects; `make test` runs their short parts.
+# The complete test suites of other projects; `make test-all` runs their short parts.
 acceptance: $(STAMP)
 	@$(BIN)/python -m tests.pieces acceptance $(PIECES)
 
@@ -68,7 +78,7 @@ floors: layers
 layers: $(STAMP)
 	@$(BIN)/lint-imports
 
-check: lint types layers test
+check: lint types layers test-all
 
 # Local clusters beside each other, in alternation.
 bench: $(STAMP)

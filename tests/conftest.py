@@ -8,8 +8,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Callable, Generator
-from functools import partial
+from collections.abc import Generator
 from pathlib import Path
 
 import hypothesis
@@ -18,7 +17,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests import forks, searches
 
-pytest_plugins = ["tests.heap", "tests.patches", "tests.timing"]
+pytest_plugins = ["tests.heap", "tests.patches", "tests.tiers", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
@@ -71,18 +70,6 @@ def _leave_out_if_missing() -> Generator[None, object, object]:
         pytest.skip(missing.package)
 
 
-def _call_on_large_stack(function: Callable[[], None]) -> None:
-    """Call a function below a frame that makes CPython allocate 1 MB for frames, of which half stays free.
-
-    CPython keeps frames in chunks of 16 KB and unmaps a chunk as soon as it is empty. If a hot call happens to begin a
-    chunk, each call costs two system calls and a page fault, and the test takes up to three times as long.
-    """
-    function()
-
-
-_call_on_large_stack.__code__ = _call_on_large_stack.__code__.replace(co_stacksize=1 << 16)
-
-
 def _rank(item: pytest.Item) -> int:
     ranks, other = (RANKS, 2) if item.get_closest_marker("real") is None else (REAL_RANKS, -2)
     return next((rank for start, rank in ranks.items() if item.nodeid.startswith(start)), other)
@@ -123,8 +110,7 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    item.runtest = partial(_call_on_large_stack, item.runtest)
+def pytest_runtest_call() -> Generator[None, object, object]:
     return (yield from _leave_out_if_missing())
 
 

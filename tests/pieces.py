@@ -124,7 +124,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def names_of(suite: str) -> list[str]:
-    """Return the pieces of a suite. The soak has the files that do more in it than in `make test`."""
+    """Return the pieces of a suite. The soak has the files that do more in it than in `make test-all`."""
     acceptance = set(Path("tests/acceptance").rglob("test_*.py"))
     if suite == "acceptance":
         return sorted(map(str, acceptance))

@@ -1,4 +1,4 @@
-"""Divide a search between `make test` and `make soak`."""
+"""Divide a search between `make test-all` and `make soak`."""
 
 from collections.abc import Iterable
 from typing import TypeVar

@@ -27,7 +27,7 @@ _LONG = {
 }
 _SLOW = [bug for bug in BUGS.values() if bug.is_slow or bug.name in _LONG]
 _QUICK = [bug for bug in BUGS.values() if bug not in _SLOW]
-# A replay depends on the kind of run and not on the bug, so `make test` replays one bug of each kind.
+# A replay depends on the kind of run and not on the bug, so `make test-all` replays one bug of each kind.
 _REPLAYED = {(bug.level, bug.design, bug.layer): bug for bug in _QUICK}
 
 

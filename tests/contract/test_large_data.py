@@ -1,6 +1,6 @@
 """No tool sends a command whose cost grows with the data, or holds the data in memory.
 
-`make test` runs them on little data with a low limit on the cost of a command. `make soak` keeps the real limit, takes
+`make test-all` runs them on little data with a low limit on the cost of a command. `make soak` keeps the real limit, takes
 more than a gigabyte, and runs each tool in a process of its own to watch its memory.
 """
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 PAGE = Path(__file__).parents[3] / "docs" / "redis" / "compatibility.md"
-# These parts also run in `make test`.
+# These parts also run in `make test-all`.
 SHORT = ("test_scripting", "test_pipeline", "scripting", "tracking", "pubsub", "bitfield")
 
 
