@@ -261,31 +261,34 @@ class Database:
             self._ranges[name] = RangeKeyspace(self.executor, name, self)
         return self._ranges[name]
 
-    def lock(self, name: Key, *, lease: TimeSpan = 15.0, wait: bool = True) -> Lock:
+    def lock(self, name: Key, *, lease: TimeSpan = 15.0, wait: bool = True, timeout: TimeSpan | None = None) -> Lock:
         """Return a lock: `async with db.lock("invoices") as held`. At most one client of the cluster holds it.
 
         Args:
             name: The name of the lock.
             lease: Time after which others get the lock if this client is gone. It is renewed in the background.
             wait: If False, raise Conflict if another client holds it.
+            timeout: Raise TimeoutError if the wait takes longer.
         """
         return Lock(
             self.executor,
             to_bytes(name),
             lease,
             wait=wait,
+            timeout=timeout,
             releases=self.releases,
             keeper=self.keeper,
             combiner=self._combiner,
         )
 
-    def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0) -> Lock:
+    def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0, timeout: TimeSpan | None = None) -> Lock:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
         return Lock(
             self.executor,
             to_bytes(name),
             lease,
             slots,
+            timeout=timeout,
             releases=self.releases,
             keeper=self.keeper,
             combiner=self._combiner,

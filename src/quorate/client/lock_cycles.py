@@ -23,7 +23,7 @@ from quorate.kernel.errors import LockCycle, OperationError, Refused
 
 log = logging.getLogger("quorate.locks")
 
-_PREFIX: Final = b"quorate:lock-wait:"
+WAIT_PREFIX: Final = b"quorate:lock-wait:"
 _ROUND_S: Final = 1.0
 # While a waiter sees a circle.
 _FAST_ROUND_S: Final = 0.1
@@ -32,7 +32,7 @@ _CYCLE_LENGTH_MAX: Final = 1_000
 
 
 class Block(Protocol):
-    """The block of a lock with one place."""
+    """The block of a lock with one place, or of a read-write lock."""
 
     _name: bytes
 
@@ -112,7 +112,7 @@ async def _publish(executor: Executor, wait: _Wait, blocks: tuple[Block, ...]) -
     data = msgspec.msgpack.encode(wait)
     for block in blocks:
         if holder := block.holder:
-            await executor.write([b"SET", _PREFIX + holder, data, b"PX", _KEEP_MS])
+            await executor.write([b"SET", WAIT_PREFIX + holder, data, b"PX", _KEEP_MS])
 
 
 async def _follow(executor: Executor, name: bytes, waiter: bytes) -> dict[_Link, int]:
@@ -121,10 +121,11 @@ async def _follow(executor: Executor, name: bytes, waiter: bytes) -> dict[_Link,
     with contextlib.suppress(msgspec.DecodeError):
         while len(rounds) < _CYCLE_LENGTH_MAX:
             holders = await executor.read([b"QUORATE.HOLDERS", name], "linearizable")
-            if len(holders) != 1:
+            if not holders:
                 break
-            [[holder, epoch, _lease_ms]] = holders
-            data = await executor.read([b"GET", _PREFIX + holder], "linearizable")
+            # A read-write lock lists its whole queue. Every waiter waits for the first one, or for a writer that does.
+            holder, epoch, _lease_ms = holders[0]
+            data = await executor.read([b"GET", WAIT_PREFIX + holder], "linearizable")
             if data is None:
                 break
             wait = msgspec.msgpack.decode(data, type=_Wait)

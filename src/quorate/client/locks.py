@@ -8,6 +8,7 @@ fencing token to the resource that they change.
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Iterator
 from types import TracebackType
 from typing import Final, Protocol
@@ -83,9 +84,10 @@ class Keeper(Protocol):
 class Lock:
     """A lock, or one of several places of a semaphore. Use it once: `async with db.lock("name") as held`.
 
-    Clients get the lock in the order in which they asked for it. To limit the wait, use `asyncio.timeout`.
+    Clients get the lock in the order in which they asked for it.
 
     Raises:
+        TimeoutError: The wait took longer than `timeout`.
         LeaseLost: Raised at the end of the block. The lease ended before the block did.
         LockCycle: The wait would never end, because the holder waits for a lock in whose block the caller is.
     """
@@ -98,6 +100,7 @@ class Lock:
         slot_count: int = 1,
         *,
         wait: bool = True,
+        timeout: TimeSpan | None = None,
         releases: dict[asyncio.Task[None], None],
         keeper: Keeper | None = None,
         combiner: Combiner | None = None,
@@ -109,6 +112,9 @@ class Lock:
             raise UsageError(f"the name must have from 1 to {NAME_BYTES_MAX} bytes, got {len(name)}")
         if not isinstance(slot_count, int) or slot_count < 1:
             raise UsageError(f"slots must be an integer of at least 1, got {slot_count!r}")
+        self._timeout_s = None if timeout is None else parse_span(timeout, "timeout")
+        if self._timeout_s is not None and not 0 < self._timeout_s < math.inf:
+            raise UsageError(f"timeout must be a number of seconds above 0, or None, got {timeout!r}")
         self._executor = executor
         # Releases in progress in the background; the database waits for them before it closes.
         self._releases = releases
@@ -116,7 +122,7 @@ class Lock:
         self._combiner = combiner or Combiner(executor)
         self._name = name
         self.lease = lease
-        self._is_exclusive = slot_count == 1
+        self._finds_cycles = slot_count == 1
         self._request = [b"QUORATE.TAKE", name, b"", b"%d" % round(lease * 1000), b"%d" % slot_count]
         self._choose_holder()
         self._may_wait = wait
@@ -145,7 +151,7 @@ class Lock:
 
     def enter_block(self) -> None:
         """Note that the calling task or thread will release the lock, so its waits delay that."""
-        if self._is_exclusive:
+        if self._finds_cycles:
             set_enclosing_blocks((*enclosing_blocks(), self))
 
     async def acquire(self) -> Held:
@@ -155,7 +161,7 @@ class Lock:
         if self.is_inherited:
             self._choose_holder()
         try:
-            epoch, ends_at = await self._obtain()
+            epoch, ends_at = await self._obtain_in_time()
         except (Exception, asyncio.CancelledError):  # not GeneratorExit: then no loop could run the release
             self._release_later()
             raise
@@ -167,6 +173,14 @@ class Lock:
         if self._keeper is not None:
             self._keeper.add(self._holder, self)
         return held
+
+    async def _obtain_in_time(self) -> tuple[int, float]:
+        if self._timeout_s is None:
+            return await self._obtain()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._timeout_s):
+                return await self._obtain()
+        raise TimeoutError(f"the wait for {self._name.decode(errors='replace')!r} took over {self._timeout_s} s")
 
     async def _obtain(self) -> tuple[int, float]:
         """Like `_take`, but wait for the lock if the caller wants that."""
@@ -183,7 +197,7 @@ class Lock:
         return epoch, ends_at
 
     async def _wait_unless_in_cycle(self) -> tuple[int, float]:
-        if not self._is_exclusive or not (blocks := enclosing_blocks()):
+        if not self._finds_cycles or not (blocks := enclosing_blocks()):
             return await self._wait()
 
         async def search() -> LockCycle | None:

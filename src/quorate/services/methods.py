@@ -7,9 +7,11 @@ from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.client import Database, Lock, SqlConnection, Transaction
+from quorate.client.values import Key, to_bytes
 from quorate.services.actors.caller import caller_of
 from quorate.services.actors.host import host_actors
 from quorate.services.actors.records import ActorBase
+from quorate.services.barriers import Barrier
 from quorate.services.cache import cached, invalidate
 from quorate.services.cells import cells
 from quorate.services.config import config
@@ -20,6 +22,7 @@ from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue, queue_names
 from quorate.services.queues.schedules import every, unschedule
 from quorate.services.rates import ClusterRate
+from quorate.services.read_write_locks import ReadLock, WriteLock
 from quorate.services.registry.registration import expose, serve
 from quorate.services.registry.release import Release
 from quorate.services.registry.service import Service, service_of
@@ -134,6 +137,25 @@ class ServiceMethods(Database):
     def service(self, name: str, *, zone: str = "") -> Service:
         """Return a registered service, the same object every time. Calls prefer the instances in `zone`."""
         return service_of(self, name, zone)
+
+    def read_lock(self, name: Key, *, lease: Span = 15.0, wait: bool = True, timeout: Span | None = None) -> Lock:
+        """Return a lock that readers share. It waits for each `write_lock` that was asked for earlier; see `lock`."""
+        return ReadLock(self, to_bytes(name), lease, wait=wait, timeout=timeout)
+
+    def write_lock(self, name: Key, *, lease: Span = 15.0, wait: bool = True, timeout: Span | None = None) -> Lock:
+        """Return a lock that excludes every `read_lock` and every other `write_lock` of this name; see `lock`."""
+        return WriteLock(self, to_bytes(name), lease, wait=wait, timeout=timeout)
+
+    def barrier(self, name: str, parties: int, *, lease: Span = 15.0, timeout: Span | None = None) -> Lock:
+        """Enter the block when `parties` clients have arrived, and continue after it when all of them have left it.
+
+        Args:
+            name: The name of the barrier. Further clients form the next round.
+            parties: The number of clients in a round; all must give the same number.
+            lease: Time after which this client no longer counts if it is gone.
+            timeout: Raise TimeoutError if the wait to enter takes longer.
+        """
+        return Barrier(self, name, parties, lease, timeout)
 
     def leadership(self, name: str, candidate: str, *, lease: Span = 15.0) -> Lock:
         """Wait to become the leader, and lead during the block. It is cancelled before another client can lead.

@@ -1,7 +1,7 @@
 """The methods of `SyncDatabase` that offer services. A new one must be named in `database.py` too."""
 
 import ssl
-from types import SimpleNamespace
+from types import SimpleNamespace, TracebackType
 from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
 
 from quorate.api.blocking.audit import SyncAuditLog
@@ -10,7 +10,7 @@ from quorate.api.blocking.objects import SyncBucket, SyncWideRows
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
 from quorate.api.blocking.state import SyncStateServices
-from quorate.api.blocking.store import SyncLeadership, SyncTransaction
+from quorate.api.blocking.store import SyncLeadership, SyncLock, SyncTransaction
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import SqlConnection
@@ -27,6 +27,7 @@ from quorate.services import (
 from quorate.services import (
     workflows as _workflows,
 )
+from quorate.services.barriers import Barrier
 from quorate.services.methods import ServiceMethods
 
 P = ParamSpec("P")
@@ -35,10 +36,26 @@ A = TypeVar("A", bound=Actor)
 Args = TypeVarTuple("Args")
 
 
+class SyncBarrier(SyncLock):
+    """See `Client.barrier`."""
+
+    _inner: Barrier
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        super().__exit__(kind, error, trace)
+        if error is None and not self._inner.is_inherited:
+            self._loop.run(self._inner.wait_for_others())
+
+
 class SyncServices(SyncStateServices):
     """`SyncDatabase` takes these methods over, so they cannot use `super()`."""
 
     audit = wrapped(ServiceMethods.audit, SyncAuditLog)
+    read_lock = wrapped(ServiceMethods.read_lock, SyncLock)
+    write_lock = wrapped(ServiceMethods.write_lock, SyncLock)
+    barrier = wrapped(ServiceMethods.barrier, SyncBarrier)
     leadership = wrapped(ServiceMethods.leadership, SyncLeadership)
     leader = blocking(ServiceMethods.leader)
     queue = wrapped(ServiceMethods.queue, SyncQueue)
