@@ -20,9 +20,9 @@ from pathlib import Path
 from benchmarks.writers import _Postgres
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
-from quorate.lab.processes.children import _cpu_s
 from quorate.lab.processes.supervisor import descendants
 from quorate.lab.systems.process_system import StartedSystem
+from quorate.operating_system import processor_s
 
 _DELAY = "median ms from commit to start"
 # The task, the number of tasks, those in each transaction, and the pause after it.
@@ -59,7 +59,7 @@ class _Project:
 
     def cpu_s(self) -> float:
         """Return the processor time of the producer and the workers so far."""
-        return sum(map(_cpu_s, [self._producer.pid, self._worker.pid, *descendants(self._worker.pid)]))
+        return sum(map(processor_s, [self._producer.pid, self._worker.pid, *descendants(self._worker.pid)]))
 
     async def _ask(self, line: bytes) -> None:
         assert self._producer.stdin, "it has pipes"

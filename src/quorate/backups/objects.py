@@ -9,6 +9,7 @@ from typing import Protocol
 
 from quorate.backups.bucket import Bucket
 from quorate.kernel.errors import UsageError
+from quorate.operating_system import sync_file
 from quorate.runtime import sync_directory
 
 
@@ -54,7 +55,7 @@ class _Directory:
             _hand_over(file.fileno(), self._root)
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             try:
                 os.link(file.name, path)
             except FileExistsError:

@@ -2,20 +2,18 @@
 
 import asyncio
 import contextlib
-import ctypes
 import json
-import resource
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorate.cli.envoy import INBOUND, Bootstrap
 from quorate.cli.envoy_reports import FLUSH_S, LINE_FORMAT, Reports
+from quorate.operating_system import guard_child, raise_file_limit, signal_at_parent_death
 
-_PR_SET_PDEATHSIG: Final = 1
 _POLL_S: Final = 0.1
 _UNFINISHED: Final = f"^http.{INBOUND}.downstream_(rq_active|cx_tx_bytes_buffered)$"
 
@@ -25,15 +23,20 @@ class Program:
 
     def __init__(self, command: Sequence[str]) -> None:
         self._command = list(command)
-        self._prepare: Callable[[], None] | None = None
+        self._dies_with_parent = False
         self._stderr: int | None = None
 
     async def run_until(self, stop: asyncio.Event) -> None:
         """Start the program, and return when it has ended or `stop` is set."""
         # In a session of its own, so that Ctrl-C does not stop it before it has drained.
         self._child = await asyncio.create_subprocess_exec(
-            *self._command, start_new_session=True, preexec_fn=self._prepare, stderr=self._stderr
+            *self._command,
+            start_new_session=True,
+            preexec_fn=signal_at_parent_death if self._dies_with_parent else None,
+            stderr=self._stderr,
         )
+        if self._dies_with_parent:
+            guard_child(self._child.pid)
         self._ended = asyncio.create_task(self._wait(), name="wait for the program")
         self._ended.add_done_callback(lambda _: stop.set())
         await stop.wait()
@@ -80,10 +83,8 @@ class Envoy(Program):
         self._stderr = asyncio.subprocess.PIPE
         # Each request needs two sockets, and the usual soft limit is 1,024.
         with contextlib.suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-        if sys.platform == "linux":  # otherwise Envoy would keep its port after SIGKILL to this process
-            prctl = ctypes.CDLL(None).prctl
-            self._prepare = lambda: prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+            raise_file_limit(sys.maxsize)
+        self._dies_with_parent = True  # otherwise Envoy would keep its port after SIGKILL to this process
 
     async def run_until(self, stop: asyncio.Event) -> None:
         """Start Envoy, and count its requests until `stop` has returned."""

@@ -1,9 +1,7 @@
 """The files of a cluster on this machine. They name no directory, so that theirs can be copied or renamed."""
 
-import errno
 import re
 import secrets
-import socket
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -12,6 +10,7 @@ import msgspec
 
 from quorate.env import Address, parse_address
 from quorate.kernel.errors import ConfigError
+from quorate.operating_system import is_port_taken
 from quorate.process.config_file import checked_config, load_config, read_text
 from quorate.process.config_paths import LOCAL_HEADER
 from quorate.runtime import free_address, is_directory_in_use
@@ -155,22 +154,12 @@ def require_free_ports(configs: list[Config], directory: Path) -> None:
     for config in configs:
         for kind in ("redis", "peer", "http", "dns", "etcd", "postgresql"):
             text = getattr(config.listen, kind)
-            if text and _is_taken(parse_address(text, kind)):
+            if text and is_port_taken(*parse_address(text, kind)):
                 option = f"--{kind}-port" if kind in ("etcd", "postgresql") else "--port"
                 raise ConfigError(
                     f"{text}, the {kind} address of node {config.node} in {directory}, is in use, and no node was "
                     f"started. Stop the other cluster or program, or move this cluster with another {option}"
                 )
-
-
-def _is_taken(address: Address) -> bool:
-    with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((address.host, address.port))
-        except OSError as cause:  # the node reports other errors
-            return cause.errno == errno.EADDRINUSE
-    return False
 
 
 def move_ports(paths: list[Path], configs: list[Config], first_port: int | None, etcd_port: int) -> None:
@@ -213,7 +202,7 @@ def place_postgresql_ports(paths: list[Path], first_port: int | None, *, is_new:
             address = f"{host}:{first_port + place}" if first_port else ""
         elif is_new:
             address = f"{host}:{5432 + place}" if has_usual_ports else str(free_address())
-        if first_port is None and address and _is_taken(parse_address(address, "postgresql")):
+        if first_port is None and address and is_port_taken(*parse_address(address, "postgresql")):
             address = f"{host}:{free_address().port}"
         if address != config.listen.postgresql:
             _write_postgresql_address(path, address)

@@ -19,6 +19,7 @@ from quorate.common.port_channel import NUMBER_BYTES, PortSettings
 from quorate.doors.access import Login
 from quorate.env import Address, parse_address
 from quorate.kernel.errors import QuorateError
+from quorate.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.process.backup_process import next_message, send_message
 from quorate.server import Server
 from quorate.store import NodeInfo, access
@@ -140,15 +141,17 @@ class PostgresqlPort:
                 is_any_free = any(not child.connections for child in self._children)
                 if not is_any_free and len(self._children) < self._node.config.limits.postgresql_process_count_max:
                     await self._start_child()
-                self._hand_over(accepted)
+                await self._hand_over(accepted)
             await asyncio.sleep(0)  # in a flood, `sock_accept` never waits
 
-    def _hand_over(self, accepted: socket.socket) -> None:
+    async def _hand_over(self, accepted: socket.socket) -> None:
         number = next(self._numbers)
         for child in sorted(self._children, key=lambda child: len(child.connections)):
             with suppress(OSError):  # it has just ended, or hundreds of connections wait for it
                 socket.send_fds(child.handover, [number.to_bytes(NUMBER_BYTES)], [accepted.fileno()])
                 child.connections[number] = None
+                if LOSES_SOCKETS_IN_TRANSIT:
+                    await _wait_for_receipt(child)
                 return
 
     async def _start_child(self) -> None:
@@ -231,6 +234,14 @@ class PostgresqlPort:
             return "53300", f"sorry, too many clients already: limits.postgresql_session_count_max is {count_max}"
         child.connections[number] = _Admitted(login, users.current(login), database, cancel_key)
         return None
+
+
+async def _wait_for_receipt(child: _PortChild) -> None:
+    """Wait until a child has the socket that it was sent. A child that stays silent for longer is replaced."""
+    # On a copy, because `_end` may close the original meanwhile.
+    with suppress(OSError), child.handover.dup() as handover:
+        async with asyncio.timeout(_SILENCE_S_MAX):
+            await asyncio.get_running_loop().sock_recv(handover, 1)
 
 
 async def _end(child: _PortChild) -> None:

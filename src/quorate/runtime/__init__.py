@@ -1,10 +1,11 @@
-"""`Env` on a real machine: clocks, sockets, files. Only this package uses the operating system directly."""
+"""`Env` on a real machine: clocks, sockets, files."""
 
 from typing import TYPE_CHECKING
 
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.operating_system import raise_file_limit
     from quorate.runtime.certificates import Certificates, following_context
     from quorate.runtime.children import keep_from_children, kill_children, new_process_mark, separate_children
     from quorate.runtime.clock import RealClock
@@ -24,7 +25,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.runtime.disk import RealDisk
     from quorate.runtime.disk_encryption import describe_encryption
-    from quorate.runtime.files import fitting_connection_count, raise_file_limit, reserve_files
+    from quorate.runtime.files import fitting_connection_count, reserve_files
     from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
     from quorate.runtime.outlets import drain_output, unblock_output
     from quorate.runtime.pem import plain_pem

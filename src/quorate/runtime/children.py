@@ -1,24 +1,19 @@
 """The child processes of a worker: they get neither its signal handling nor its connections, and end with it."""
 
 import contextlib
-import fcntl
 import os
-import resource
 import secrets
 import signal
-import socket
 import threading
-from pathlib import Path
 from typing import Any, Final
+
+from quorate.operating_system import kill_group_at_end, mark_descendants, marks_by_process
 
 _SIGNALS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
 # By descriptor, the device and inode of Quorate's sockets. A number may have been used again since.
 _sockets: Final[dict[int, tuple[int, int]]] = {}
 _forking: Final = threading.local()
 _is_separating: Final = threading.Event()
-# RLIMIT_LOCKS, which Linux has ignored since 2.4.25. All descendants inherit its value, whatever their session, parent
-# or environment becomes, and other processes of the user can read it. So a random value marks those of one worker.
-_MARK_LIMIT: Final = 10
 _MARK_MIN: Final = 1 << 62
 
 
@@ -40,9 +35,8 @@ def new_process_mark() -> int:
 
 
 def separate_children(mark: int) -> None:
-    """From now on, reset the children of fork(). On Linux, also mark them, and kill the process group at the end."""
-    with contextlib.suppress(AttributeError, ValueError, OSError):
-        resource.prlimit(0, _MARK_LIMIT, (mark, resource.RLIM_INFINITY))
+    """From now on, mark all children, reset those of fork(), and kill the process group at the end."""
+    mark_descendants(mark)
     process_id = os.getpid()
     _is_separating.set()
 
@@ -61,14 +55,9 @@ def separate_children(mark: int) -> None:
             after()
 
     os.register_at_fork(before=before, after_in_parent=after, after_in_child=in_child)
-    if hasattr(fcntl, "F_SETSIG") and os.getpgrp() == process_id:
-        # When the kernel closes one end, it signals the owner of the other. That also works after SIGKILL.
-        for end in [one.detach() for one in socket.socketpair()]:
-            keep_from_children(end)
-            with contextlib.suppress(OSError):
-                fcntl.fcntl(end, fcntl.F_SETOWN, -process_id)
-                fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
-                fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+    if os.getpgrp() == process_id:
+        for descriptor in kill_group_at_end():
+            keep_from_children(descriptor)
 
 
 def _reset() -> None:
@@ -84,22 +73,21 @@ def _reset() -> None:
     os.close(nothing)
 
 
-def _is_child(process_id: int, mark: int) -> bool:
-    with contextlib.suppress(OSError, AttributeError):
-        return resource.prlimit(process_id, _MARK_LIMIT)[0] == mark or (
-            _is_separating.is_set() and os.getpgid(process_id) == os.getpid()
-        )
+def _is_in_own_group(process_id: int) -> bool:
+    with contextlib.suppress(OSError):
+        return _is_separating.is_set() and os.getpgid(process_id) == os.getpid()
     return False
 
 
 def kill_children(mark: int) -> None:
-    """Kill the other processes with a mark; in a worker, also those of its process group. Only Linux lists them."""
+    """Kill the other processes with a mark; in a worker, also those of its process group."""
     assert mark >= _MARK_MIN, "unrelated processes do not have it"
     seen = {os.getpid()}
     while True:  # they may have forked meanwhile
-        others = {int(path.name) for path in Path("/proc").glob("[0-9]*")} - seen
+        is_marked = marks_by_process(mark)
+        others = is_marked.keys() - seen
         seen |= others
-        if not (children := [one for one in others if _is_child(one, mark)]):
+        if not (children := [one for one in others if is_marked[one] or _is_in_own_group(one)]):
             return
         for child in children:
             with contextlib.suppress(OSError):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from quorate.kernel import FORMAT, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, StorageError
+from quorate.operating_system import sync_file
 
 IDENTITY = "identity.json"
 _CHECKSUM_FORMAT = 4
@@ -149,7 +150,7 @@ def replace_file(path: Path, data: bytes) -> None:
         with partial.open("wb") as file:
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         partial.replace(path)
         sync_directory(path.parent)
     except OSError as cause:
@@ -171,7 +172,7 @@ def sync_directory(directory: Path) -> None:
     """Make the names in a directory durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from quorate.kernel.errors import DiskError, DiskFull, SyncFailed, UsageError
+from quorate.operating_system import sync_data, sync_file
 from quorate.runtime.workers import SYNC_WORKERS
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
@@ -85,7 +86,7 @@ class RealFile:
     def sync_now(self) -> None:
         """Make content and length durable, blocking."""
         try:
-            os.fdatasync(self._descriptor)
+            sync_data(self._descriptor)
         except OSError as cause:
             raise SyncFailed(f"{self.name}: sync failed: {cause.strerror}") from cause
 
@@ -181,7 +182,7 @@ class RealDisk:
                 try:
                     settled_ns, changed_ns = time.time_ns() - _TIMESTAMP_STEP_NS, os.fstat(descriptor).st_ctime_ns
                     if self._synced_changes.get(path) != changed_ns:
-                        os.fsync(descriptor)
+                        sync_file(descriptor)
                     if changed_ns < settled_ns:  # otherwise the next change could get the same time
                         self._synced_changes[path] = changed_ns
                 finally:

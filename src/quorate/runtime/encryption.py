@@ -20,6 +20,7 @@ from typing import IO, BinaryIO, Final
 
 from quorate.kernel import decode_text
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.operating_system import sync_file
 from quorate.runtime import sync_directory
 
 FILE_MAGIC: Final = b"quorate encrypted 1\n"
@@ -145,7 +146,7 @@ def created(file: Path, *, replaces: bool = False) -> Iterator[BinaryIO]:
         with open(descriptor, "wb") as target:
             yield target
             target.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         os.replace(unfinished, file)
     finally:
         Path(unfinished).unlink(missing_ok=True)

@@ -5,18 +5,10 @@ import resource
 from itertools import islice
 
 from quorate.kernel.errors import ConfigError
+from quorate.operating_system import raise_file_limit
 
 _PROGRAM_FILE_COUNT = 512
 """Files that are left for the rest of the program, if the hard limit allows it."""
-
-
-def raise_file_limit(wanted_count: int) -> None:
-    """Raise the soft limit on open files to a number, or as far as the hard limit allows."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY:
-        wanted_count = min(wanted_count, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted_count:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted_count, hard))
 
 
 def reserve_files(count: int, purpose: str) -> None:

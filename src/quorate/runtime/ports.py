@@ -6,10 +6,10 @@ not restart. So ports are chosen below that range.
 
 import random
 import socket
-from pathlib import Path
 
 from quorate.env import Address
 from quorate.kernel import errors
+from quorate.operating_system import first_ephemeral_port
 
 _FIRST_PORT = 10_000
 _ATTEMPT_COUNT_MAX = 2_000
@@ -24,20 +24,13 @@ def free_address(host: str = "127.0.0.1") -> Address:
     Raises:
         UsageError: no free port was found.
     """
-    last_port = _ephemeral_first() - 1
+    last_port = first_ephemeral_port() - 1
     for _ in range(_ATTEMPT_COUNT_MAX):
         port = _rng.randint(_FIRST_PORT, last_port)
         if port not in _given and _can_be_bound(host, port):
             _given.add(port)
             return Address(host, port)
     raise errors.UsageError(f"no free port between {_FIRST_PORT} and {last_port} on {host}")
-
-
-def _ephemeral_first() -> int:
-    try:
-        return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()[0])
-    except (OSError, ValueError, IndexError):
-        return 32_768
 
 
 def _can_be_bound(host: str, port: int) -> bool:

@@ -5,6 +5,8 @@ import logging
 import os
 import socket
 
+from quorate.operating_system import unix_address
+
 log = logging.getLogger("quorate.process")
 
 
@@ -25,6 +27,6 @@ def _send(address: str, message: bytes, timeout_s: float = 1) -> None:
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.settimeout(timeout_s)
-            sender.sendto(message, "\0" + address[1:] if address.startswith("@") else address)
+            sender.sendto(message, unix_address(address))
     except OSError as cause:
         log.warning("cannot notify systemd at %s: %s", address, cause)

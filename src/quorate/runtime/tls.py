@@ -1,21 +1,17 @@
 """Mutual TLS from PEM files, and a development certificate authority."""
 
 import importlib.util
-import os
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import Final
 
 from quorate.kernel.errors import ConfigError, UsageError
+from quorate.operating_system import memory_directory
 from quorate.runtime.pem import plain_pem
 from quorate.runtime.x509 import certificates_in, lists_in
-
-_MEMORY: Final = "/dev/shm"
-"""A directory whose files are not written to a disk, on Linux."""
 
 
 @contextmanager
@@ -33,7 +29,7 @@ def loadable_pem(file: str) -> Iterator[str]:
 
 @contextmanager
 def _private_file(data: bytes) -> Iterator[str]:
-    with NamedTemporaryFile(dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None) as file:  # only its owner can read it
+    with NamedTemporaryFile(dir=memory_directory()) as file:  # only its owner can read it
         file.write(data)
         file.flush()
         yield file.name

@@ -29,6 +29,7 @@ import lmdb
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskError, DiskFull, QuorateError, SyncFailed
+from quorate.operating_system import allocate, sync_file
 from quorate.storage import readahead
 from quorate.storage.lmdbpages import PageFile, damaged
 from quorate.storage.lmdbrows import open_tables
@@ -86,7 +87,7 @@ def _is_full(path: Path) -> bool:
     """Return whether a file of `FULL_BYTES` does not fit; unlike the free space, this respects quotas."""
     try:
         with tempfile.TemporaryFile(dir=path) as probe:
-            os.posix_fallocate(probe.fileno(), 0, FULL_BYTES)
+            allocate(probe, FULL_BYTES)
     except OSError as cause:
         return cause.errno in {errno.ENOSPC, errno.EDQUOT}
     return False
@@ -370,7 +371,7 @@ def _free_gradually(descriptor: int) -> None:
     if status.st_nlink == 0:
         for size_bytes in reversed(range(0, status.st_size, _FREED_BYTES_MAX)):
             os.ftruncate(descriptor, size_bytes)
-            os.fsync(descriptor)
+            sync_file(descriptor)
 
 
 def _map_bytes_for(file_bytes: int) -> int:

@@ -28,6 +28,7 @@ from typing import Any, Final, NamedTuple
 from xxhash import xxh3_64_intdigest
 
 from quorate.kernel.errors import Corrupt, ForeignData
+from quorate.operating_system import prefetch
 from quorate.storage.base import REMEDY, is_device_error
 
 PAGE: Final = struct.Struct("=Q2xHHH")
@@ -113,7 +114,7 @@ class PageFile:
 
     def set_readahead(self, *, is_on: bool) -> None:
         """Choose whether the first read of a page also fetches its neighbours from the disk."""
-        self._fetched = set() if is_on and hasattr(os, "posix_fadvise") else None
+        self._fetched = set() if is_on else None
 
     def commits(self) -> tuple[CommitRecord, CommitRecord]:
         """Return pages 0 and 1."""
@@ -145,7 +146,7 @@ class PageFile:
         if fetched is not None and (part := number // _AHEAD_PAGE_COUNT) not in fetched:
             fetched.add(part)
             part_bytes = _AHEAD_PAGE_COUNT * size_bytes
-            os.posix_fadvise(self.descriptor, part * part_bytes, part_bytes, os.POSIX_FADV_WILLNEED)
+            prefetch(self.descriptor, part * part_bytes, part_bytes)
         page = self._bytes_at(size_bytes, number * size_bytes)
         if sums is not None and xxh3_64_intdigest(page) != sums[number]:
             raise damaged(self.path, f"page {number} is damaged (wrong checksum)")

@@ -31,6 +31,7 @@ from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from quorate.kernel import marks
 from quorate.kernel.errors import SyncFailed
+from quorate.operating_system import sync_file
 from quorate.storage.lmdbpages import COMMIT_BYTES, FREE, MAIN, NUMBER, CommitRecord, PageFile, Shape, damaged
 from quorate.storage.lmdbwalks import read_changes, read_tree
 
@@ -113,7 +114,7 @@ class PageSums:
             with (self._file.path / "data.mdb").open("r+b", buffering=0) as target:
                 target.seek(place * self._file.page_bytes)
                 target.write(NUMBER.pack(place) + commit.data[8:-8] + NUMBER.pack(commit.number - 1))
-                os.fsync(target.fileno())
+                sync_file(target.fileno())
             marks.hit("lmdb: an unsealed commit was undone")
 
     def verify_roots(self) -> None:
@@ -199,9 +200,9 @@ class PageSums:
         self.reserve(page_count * file.page_bytes)
         self._store(sums)
         with self._path.open("r+b", buffering=0) as target:
-            os.fsync(target.fileno())
+            sync_file(target.fileno())  # on macOS, this also takes LMDB's commit out of the cache of the drive
             target.write(header + xxh3_64_digest(header))
-            os.fsync(target.fileno())
+            sync_file(target.fileno())
         if file.sums is None or len(file.sums) < page_count:
             self._map()
         self.last = Seal(commit, size_bytes, is_final)
@@ -220,6 +221,6 @@ def sync_path(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
         with _as_sync_failure(path):
-            os.fsync(descriptor)
+            sync_file(descriptor)
     finally:
         os.close(descriptor)

@@ -4,17 +4,15 @@ While all files fit into memory, that warms its cache in few requests. Once they
 hundreds of kilobytes, and push out pages that are in use.
 """
 
-import contextlib
 import os
-from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import Final
 
+from quorate.operating_system import memory_limits
+
 # The sizes of the open state files of this process.
 _file_bytes: Final[dict[Path, int]] = {}
-# Controller of a control group (none in version 2) → the file with its limit.
-_LIMIT_FILES: Final = {"": "memory.max", "memory": "memory.limit_in_bytes"}
 
 
 def pays(path: Path, size_bytes: int) -> bool:
@@ -31,18 +29,4 @@ def forget(path: Path) -> None:
 @cache
 def memory_bytes(root: Path = Path("/")) -> int:
     """Return the memory of the machine, or the lower limit of a container or service."""
-    sizes = [os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")]
-    with contextlib.suppress(OSError, ValueError):
-        for path in _limit_files(root):
-            with contextlib.suppress(OSError, ValueError):  # "max" is no limit
-                sizes.append(int(path.read_bytes()))
-    return min(sizes)
-
-
-def _limit_files(root: Path) -> Iterator[Path]:
-    for line in (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines():
-        _, controller, name = line.split(":", 2)
-        if controller in _LIMIT_FILES:
-            group = Path(name.lstrip("/"))
-            for one in (group, *group.parents):
-                yield root / "sys/fs/cgroup" / controller / one / _LIMIT_FILES[controller]
+    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *memory_limits(root)])

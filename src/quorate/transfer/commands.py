@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import signal
 import ssl
 import tempfile
@@ -17,6 +16,7 @@ from quorate.api.asynchronous import connect
 from quorate.client import RemoteExecutor
 from quorate.env import Address
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.operating_system import sync_file
 from quorate.runtime import loadable_pem
 from quorate.runtime.encryption import KeyRing, decrypted, encrypting
 from quorate.transfer.cluster import Cluster
@@ -222,7 +222,7 @@ def _export(path: Path, target: Target, report: Report, *, is_rdb: bool) -> str:
                     etcd_count = export_etcd(port, port.revision(), writer, report)
             writer.finish()
             handle.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
             exporter.check(file := open_file(handle, str(path), {}))
             if isinstance(file, JsonFile) and file.etcd_count != etcd_count:
                 raise Corrupt("the file does not have the keys that were read from the etcd port; it was removed")

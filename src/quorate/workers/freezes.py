@@ -8,7 +8,6 @@ the queue or the workflow finds it in place of an unexplained crash.
 """
 
 import asyncio
-import contextlib
 import faulthandler
 import itertools
 import mmap
@@ -16,13 +15,13 @@ import os
 import re
 import signal
 import struct
-import tempfile
 import threading
 import time
 from collections import defaultdict
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate.operating_system import ThreadUsage, open_unnamed_file, thread_usage
 from quorate.services import Client, attempts
 
 DUMP_SIGNAL: Final = signal.SIGVTALRM
@@ -102,11 +101,7 @@ class BoardReader:
     """The side of the supervisor."""
 
     def __init__(self) -> None:
-        if hasattr(os, "memfd_create"):  # it needs no writable directory
-            self.descriptor = os.memfd_create("quorate-worker")
-        else:
-            self.descriptor, path = tempfile.mkstemp()
-            os.unlink(path)
+        self.descriptor = open_unnamed_file()
         os.ftruncate(self.descriptor, os.lseek(self.descriptor, _BOARD_BYTES, os.SEEK_SET))
         self.culprit: BoardRow | None = None
 
@@ -116,26 +111,26 @@ class BoardReader:
 
     async def find_culprit(self, process_id: int, *, may_lose_lease: bool) -> None:
         """Wait until the process has to be ended, and set `culprit`."""
-        beats, still_counts, first = bytes(2), [0, 0], dict[int, tuple[int, int]]()
+        beats, still_counts, first = bytes(2), [0, 0], dict[int, ThreadUsage]()
         while self.culprit is None:
             await asyncio.sleep(LOOK_S)
             before, beats = beats, os.pread(self.descriptor, 2, 0)
             still_counts = [count + 1 if before[at] == beats[at] else 0 for at, count in enumerate(still_counts)]
             if still_counts[_THREAD_BEAT] == 2:
-                first = _usage(process_id) or {}
+                first = thread_usage(process_id) or {}
             if still_counts[_LOOP_BEAT] < _FROZEN_LOOK_COUNT:
                 continue
             data = os.pread(self.descriptor, _BOARD_BYTES - _FIRST_ROW, _FIRST_ROW)
             rows, is_certain = [row for row in map(BoardRow._make, _ROW.iter_unpack(data)) if row.thread_id], True
             if still_counts[_THREAD_BEAT] < 2:
                 rows = [row for row in rows if row.is_in_loop]
-            elif still_counts[_THREAD_BEAT] < _FROZEN_LOOK_COUNT or (usage := _usage(process_id)) is None:
+            elif still_counts[_THREAD_BEAT] < _FROZEN_LOOK_COUNT or (usage := thread_usage(process_id)) is None:
                 continue
             else:
                 # A thread that wants the GIL wakes 50 times for each look. A tick for each look is 4 % of a core.
                 count, known = still_counts[_THREAD_BEAT], usage.keys() & first.keys()
-                waiting = {one for one in known if usage[one][1] - first[one][1] > count}
-                busy = [one for one in known - waiting if usage[one][0] - first[one][0] > count]
+                waiting = {one for one in known if usage[one].sleep_count - first[one].sleep_count > count}
+                busy = [one for one in known - waiting if usage[one].tick_count - first[one].tick_count > count]
                 rows = [row for row in rows if row.native_id not in waiting and busy in ([], [row.native_id])]
                 if not (is_certain := bool(busy)):
                     rows = [row for row in rows if time.monotonic() > row.hangs_at]
@@ -156,19 +151,6 @@ class BoardReader:
         until = "beyond its timeout" if time.monotonic() > row.hangs_at else "until its lease ran out"
         where = f"; it hung here, most recent call first:{''.join(places)}" if places else ""
         return {row.key.rstrip(b"\0"): f"the function {how} {until}{where}"}
-
-
-def _usage(process_id: int) -> dict[int, tuple[int, int]] | None:
-    """Return the processor ticks and the sleeps of each thread, on Linux; None if the process is suspended."""
-    usage = {}
-    with contextlib.suppress(OSError):
-        for path in Path(f"/proc/{process_id}/task").iterdir():
-            state, *fields = (path / "stat").read_bytes().rpartition(b")")[2].split()
-            if state in (b"T", b"t"):
-                return None
-            sleeps = (path / "status").read_bytes().partition(b"\nvoluntary_ctxt_switches:")[2].split() or [b"0"]
-            usage[int(path.name)] = int(fields[10]) + int(fields[11]), int(sleeps[0])
-    return usage
 
 
 async def store_hangs(db: Client, hangs: dict[bytes, str]) -> None:

@@ -16,7 +16,6 @@ import ctypes
 import faulthandler
 import logging
 import math
-import resource
 import sys
 import traceback
 from collections.abc import Callable
@@ -24,7 +23,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from quorate.runtime import kill_children, process_usage
+from quorate.operating_system import resident_bytes
+from quorate.runtime import kill_children
 from quorate.services import attempts
 from quorate.workers.freezes import LOOK_S, BoardWriter
 from quorate.workers.supervisor import KILL_AFTER_S, WorkerOptions
@@ -78,7 +78,7 @@ class Overseer:
     def _measure(self, now: float) -> None:
         if now - self._measured_at >= _MEASURE_S:
             self._measured_at = now
-            if (used_mib := _memory_bytes() / 2**20) > self._options.memory_mib_max:
+            if (used_mib := resident_bytes() / 2**20) > self._options.memory_mib_max:
                 self._replace(f"it uses {used_mib:,.0f} MiB (--max-memory)")
 
     def _guard(self, at: float, now: float) -> None:
@@ -128,11 +128,6 @@ class Overseer:
             if attempt.coroutine is not None:
                 attempt.loop.call_later(LOOK_S, attempt.coroutine.drop)
         kill_children(self._options.mark)
-
-
-def _memory_bytes() -> float:
-    """Return the resident memory on Linux, and its maximum so far on macOS."""
-    return process_usage().get("process_resident_memory_bytes") or resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def _describe(attempt: attempts.WorkAttempt) -> str:

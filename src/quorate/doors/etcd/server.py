@@ -182,7 +182,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self.host = (transport.get_extra_info("peername") or ("",))[0]
         if raw := transport.get_extra_info("socket"):  # a quiet watch would otherwise outlive its client's machine
-            raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            with contextlib.suppress(OSError):  # macOS refuses options once the peer has reset the connection
+                raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self.server.admit(self)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -36,6 +36,7 @@ from quorate.kernel import (
     Shell,
     TimerFired,
 )
+from quorate.operating_system import sync_data
 from quorate.protocols.election import (
     BULLY_MESSAGES,
     RING_MESSAGES,
@@ -121,7 +122,7 @@ class Process(Shell[Elector]):
 
     def _persist(self, records: tuple[Record, ...]) -> None:
         self._file.write(b"".join(self._records.encode(record) for record in records))
-        os.fdatasync(self._file.fileno())
+        sync_data(self._file.fileno())
         self.take(Persisted(self.outbox.persist_count))
 
     def _deliver(self, output: Output) -> None:

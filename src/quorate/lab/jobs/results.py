@@ -17,6 +17,7 @@ from quorate.kernel import decode_text
 from quorate.kernel.errors import UsageError
 from quorate.lab.jobs.job import Job
 from quorate.lab.jobs.reply import Lost, Raised, Returned
+from quorate.operating_system import sync_file
 
 VERSION: Final = 1
 HEAD: Final = b'{"quorate":"results",'
@@ -126,7 +127,7 @@ class Results:
         written = self._file.write(data)
         if written != len(data):
             raise OSError(f"{self.path}: only {written} of {len(data)} bytes could be written")
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
         self._end += len(data)
 
 

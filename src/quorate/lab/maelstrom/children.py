@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import signal
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -12,6 +11,7 @@ from typing import Final
 from quorate.kernel import errors
 from quorate.lab.maelstrom.messages import BadMessage, Message, decode, encode
 from quorate.lab.processes.children import die_with_parent
+from quorate.operating_system import guard_child
 
 _LINE_BYTES_MAX: Final = 64 << 20
 # Limit of the buffer for a node that does not read. Further messages are lost, as with a full network buffer.
@@ -64,12 +64,13 @@ class Child:
                 limit=_LINE_BYTES_MAX,
                 start_new_session=True,
                 env={**os.environ, "NODE_DATA": str(self._directory)},
-                preexec_fn=die_with_parent if sys.platform == "linux" else None,
+                preexec_fn=die_with_parent,
             )
         except OSError as cause:
             raise errors.UsageError(f"cannot start {self._command[0]}: {cause.strerror}") from cause
         finally:
             os.close(log)
+        guard_child(self._process.pid)
         self._reading = asyncio.create_task(self._read(self._process))
 
     def send(self, message: Message) -> None:
@@ -95,7 +96,7 @@ class Child:
         process, self._process, self.is_paused = self._process, None, False
         if process is None:
             return
-        with contextlib.suppress(ProcessLookupError):
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: the latter if it has ended
             os.killpg(process.pid, signal.SIGKILL)
         await process.wait()
         if self._reading is not None:
@@ -113,7 +114,7 @@ class Child:
 
     def _signal(self, number: int) -> None:
         if self._process is not None:
-            with contextlib.suppress(ProcessLookupError):
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: the latter if it has ended
                 os.killpg(self._process.pid, number)
 
     async def _read(self, process: asyncio.subprocess.Process) -> None:

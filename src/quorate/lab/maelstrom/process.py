@@ -14,6 +14,7 @@ from quorate.kernel import Codec, Instant, Record, Truncated, Undecodable, error
 from quorate.lab.maelstrom.gossip import GOSSIP_WORKLOADS, LEARNED, GossipNode
 from quorate.lab.maelstrom.messages import MALFORMED, BadMessage, Message, decode, encode, failure
 from quorate.lab.maelstrom.node import WORKLOADS, Disk, Node, PlainNode, RaftNode, reply
+from quorate.operating_system import sync_file
 from quorate.protocols.raft import RECORDS
 
 _KIND: Final = "raft-record"
@@ -50,7 +51,7 @@ class RecordFile(Disk):
         # The name of a new file must be durable too.
         directory = os.open(path.parent, os.O_RDONLY)
         try:
-            os.fsync(directory)
+            sync_file(directory)
         finally:
             os.close(directory)
 
@@ -81,7 +82,7 @@ class RecordFile(Disk):
             parts += [len(sealed).to_bytes(_LENGTH_BYTES, "little"), sealed]
         self._file.write(b"".join(parts))
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
 
 
 def serve(

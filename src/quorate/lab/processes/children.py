@@ -1,15 +1,13 @@
 """Child processes that never outlive their parent.
 
-Each child has its own session, so Ctrl-C reaches only the parent. On Linux, children die with the parent even if it is
+Each child has its own session, so Ctrl-C reaches only the parent. Children die with the parent even if it is
 killed. `close` kills all of them, including paused ones.
 """
 
 import contextlib
-import ctypes
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -17,8 +15,7 @@ from quorate.kernel import NodeId, errors
 from quorate.lab.processes.clocks import FakeClocks
 from quorate.lab.processes.sockets import owner_of
 from quorate.lab.processes.supervisor import descendants, pause_descendants
-
-_PR_SET_PDEATHSIG = 1
+from quorate.operating_system import guard_child, processor_s, signal_at_parent_death
 
 
 class Children:
@@ -26,7 +23,7 @@ class Children:
 
     Args:
         with_families: also send signals to the descendants of a child, as PostgreSQL needs. They may be in different
-            process groups, so they are searched among all processes (Linux).
+            process groups, so they are searched among all processes.
         user: user for the children; the current user if None. Only root can change it.
     """
 
@@ -72,10 +69,11 @@ class Children:
                     user=self._user,
                     group=self._user,
                     extra_groups=None if self._user is None else [],
-                    preexec_fn=die_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509  # takes no lock
+                    preexec_fn=die_with_parent,  # noqa: PLW1509  # takes no lock
                 )
             except OSError as cause:
                 raise errors.UsageError(f"cannot start {command[0]}: {cause.strerror}") from cause
+        guard_child(self._children[node].pid)
         self._logs[node] = log
         self._paused.discard(node)
 
@@ -152,7 +150,7 @@ class Children:
 
     def _family_cpu_s(self, pid: int) -> float:
         family = [pid, *descendants(pid)] if self._with_families else [pid]
-        return sum(map(_cpu_s, family))
+        return sum(map(processor_s, family))
 
     def _paused_descendants(self, pid: int, signal_number: signal.Signals) -> list[int]:
         """Pause a child, so that it cannot start more processes, and return its descendants."""
@@ -164,17 +162,8 @@ class Children:
         return descendants(pid)
 
 
-def _cpu_s(pid: int) -> float:
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rsplit(")", 1)[1].split()
-    except (OSError, IndexError):
-        return 0.0
-    # Fields 14 and 15 of proc(5): ticks in user and kernel mode; the split starts at field 3.
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def die_with_parent() -> None:
     """In the child: request SIGKILL when the parent dies, and exit if it is already dead."""
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    signal_at_parent_death()
     if os.getppid() == 1:
         os._exit(1)

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from quorate.kernel import NodeId
 from quorate.lab.processes.programs import NotInstalled
+from quorate.operating_system import preloading
 
 _PLACES = ("/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime")
 _LIBRARY = "libfaketimeMT.so.1"  # the variant for multithreaded programs
@@ -42,7 +43,7 @@ class FakeClocks:
         return {
             # The C library is preloaded too, so that its allocator is used. Otherwise Redis deadlocks: its allocator
             # reads the time during initialization, and libfaketime allocates memory while it initializes.
-            "LD_PRELOAD": f"{self._library}:libc.so.6",
+            **preloading(self._library),
             "FAKETIME_TIMESTAMP_FILE": str(path),
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",

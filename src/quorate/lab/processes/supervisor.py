@@ -1,38 +1,28 @@
-"""Runs a server that starts daemons, keeps them as its own descendants, and kills them all at the end (Linux).
+"""Runs a server that starts daemons, keeps them as its own descendants, and kills them all at the end.
 
-It is run as a script and imports only the standard library: `python supervisor.py USER COMMAND...`.
-
-Source: prctl(2).
+It is run as a script: `python supervisor.py USER COMMAND...`.
 """
 
 import contextlib
-import ctypes
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 
-_PR_SET_PDEATHSIG = 1
-_PR_SET_CHILD_SUBREAPER = 36
+from quorate.operating_system import adopt_orphans, parents_by_process, signal_at_parent_death
 
 
 def supervised(command: Sequence[str], *, user: str = "") -> list[str]:
     """Return a command that runs another one under a supervisor; as `user` if this process belongs to root."""
-    return [sys.executable, "-IS", __file__, user if os.geteuid() == 0 else "", *command]
+    return [sys.executable, "-P", __file__, user if os.geteuid() == 0 else "", *command]
 
 
 def descendants(pid: int) -> list[int]:
     """Return all descendants of a process. Complexity: O(processes of the machine)."""
     children: dict[int, list[int]] = {}
-    for name in os.listdir("/proc"):
-        if name.isdigit():
-            try:
-                stat = Path(f"/proc/{name}/stat").read_text(encoding="utf-8", errors="replace")
-                children.setdefault(int(stat.rsplit(")", 1)[1].split()[1]), []).append(int(name))
-            except (OSError, IndexError):
-                continue  # it has exited
+    for child, parent in parents_by_process().items():
+        children.setdefault(parent, []).append(child)
     found, left = [], [pid]
     while left:
         born = children.get(left.pop(), [])
@@ -56,8 +46,8 @@ def _supervise(user: str | None, command: Sequence[str]) -> None:
     parent = os.getppid()
     # SIGCONT reports the death of the parent, because it also wakes a paused supervisor.
     signal.signal(signal.SIGCONT, lambda *_: os.getppid() == parent or sys.exit(1))
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGCONT, 0, 0, 0)
-    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    signal_at_parent_death(signal.SIGCONT)
+    adopt_orphans()
     try:
         server = subprocess.Popen(command, user=user, group=user, extra_groups=[] if user else None)
         signal.signal(signal.SIGTERM, lambda *_: os.kill(server.pid, signal.SIGTERM))

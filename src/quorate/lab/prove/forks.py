@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from quorate.kernel.errors import UsageError
+from quorate.operating_system import prepare_forked_child
 
 T = TypeVar("T")
 
@@ -29,6 +30,7 @@ def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:
     if not child:
         try:
             os.close(reading)
+            prepare_forked_child()
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             signal.alarm(timeout_s)
             with os.fdopen(writing, "wb") as pipe:

@@ -12,6 +12,7 @@ from quorate.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, FakeClocks, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Leadership, Signal, System
+from quorate.operating_system import SECOND_LOOPBACK
 
 # Timeout of status requests, seconds. It is short because they are frequent.
 ASK_TIMEOUT_S = 0.4
@@ -118,7 +119,7 @@ class StartedSystem(System):
     async def _behind_proxy(self, node: NodeId, links: Links) -> Address:
         """Return where a node must listen if its peers learn only its port, and connect to that on 127.0.0.1."""
         public = free_address()
-        hidden = Address("127.0.0.2", public.port)
+        hidden = Address(SECOND_LOOPBACK, public.port)
         await links.route_shared(node, hidden, source_of=self._source_of, listen=public)
         return hidden
 

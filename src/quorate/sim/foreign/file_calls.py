@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Self
 
+from quorate.operating_system import asks_for_unnamed_file
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import OpenDirectory, Place
 from quorate.sim.foreign.hosted import Make, Replacements, on_host
@@ -136,7 +137,7 @@ def _by_descriptor(act: Callable[..., Any]) -> Make:
 
 
 def _os_open(place: Place, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
-    if flags & os.O_TMPFILE == os.O_TMPFILE:
+    if asks_for_unnamed_file(flags):
         raise place.fail(errno.EOPNOTSUPP)
     if place.is_directory:
         return OpenDirectory(place.incarnation, place.path).descriptor

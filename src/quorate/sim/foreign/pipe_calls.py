@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from quorate.operating_system import FULL_SYNC
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, after_import, on_host
 from quorate.sim.interfaces import HostProcess
@@ -39,6 +40,19 @@ def _fcntl(end: PipeEnd, command: int, flags: int = 0) -> int:
     return 0
 
 
+def _fcntl_of(real: Any) -> Callable[..., Any]:
+    """Return the replacement of `fcntl`, with which programs on macOS also sync their files."""
+    of_pipe = _of_pipe(_fcntl)(real)
+
+    def call(_: HostProcess, fd: Any, command: int, *args: Any) -> Any:
+        if command == FULL_SYNC:
+            os.fsync(fd)
+            return 0
+        return of_pipe(fd, command, *args)
+
+    return on_host(call)(real)
+
+
 def replacements() -> Replacements:
     """Yield the functions that create pipes and change their modes."""
     yield os, "pipe", after_import(make_pipe)
@@ -46,6 +60,6 @@ def replacements() -> Replacements:
     yield os, "get_blocking", _of_pipe(lambda end: end.is_blocking)
     yield os, "set_blocking", _of_pipe(lambda end, flag: setattr(end, "is_blocking", bool(flag)))
     yield os, "set_inheritable", _of_pipe(lambda *_: None)
-    yield fcntl, "fcntl", _of_pipe(_fcntl)
+    yield fcntl, "fcntl", _fcntl_of
     for module, name in ((os, "dup"), (os, "dup2"), (os, "readv"), (os, "writev"), (fcntl, "ioctl")):
         yield module, name, _of_pipe(_refuse)

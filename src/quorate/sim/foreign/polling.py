@@ -1,6 +1,7 @@
 """`select`, `poll` and `epoll` for simulated sockets."""
 
 import select
+import selectors
 from typing import Any
 
 from quorate.sim.foreign.hosted import Replacements, on_host
@@ -50,8 +51,15 @@ def _select(incarnation: HostProcess, readers: Any, writers: Any, _: Any, timeou
     return tuple([one for one, is_ready in watched if is_ready()] for watched in (reads, writes, []))
 
 
+def _become_poll_selector(_: HostProcess, selector: Any) -> None:
+    selector.__class__ = selectors.PollSelector
+    selector.__init__()
+
+
 def replacements() -> Replacements:
     """Yield the functions of `select`."""
     yield select, "select", on_host(_select)
     yield select, "poll", on_host(lambda incarnation: Poll(incarnation, 0.001))
     yield select, "epoll", on_host(lambda incarnation, *_: Poll(incarnation, 1))
+    if default_of_macos := getattr(selectors, "KqueueSelector", None):
+        yield default_of_macos, "__init__", on_host(_become_poll_selector)

@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.common.port_channel import NUMBER_BYTES, PortSettings
 from quorate.kernel.errors import ConfigError
+from quorate.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.runtime import Certificates
 from quorate.sql.port.node_link import LoginClients, NodeLink
 from quorate.sql.port.resources import adjust_limits, prepare_process
@@ -41,6 +42,8 @@ class _PortProcess:
             data, descriptors, _, _ = socket.recv_fds(handover, NUMBER_BYTES, 1)
             if not data:
                 return
+            if LOSES_SOCKETS_IN_TRANSIT:
+                handover.sendall(b"+")
             number = int.from_bytes(data)
             if not descriptors:  # this process has too many open files
                 self._shared.link.send("closed", number)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from quorate.common.port_channel import PortSettings
+from quorate.operating_system import keep_alive
 from quorate.runtime import Certificates
 from quorate.sql.port.databases import SessionLogin
 from quorate.sql.port.messages import LOGIN_BYTES_MAX, MessageSocket, SessionEnd, terminated
@@ -26,8 +27,6 @@ _CANCEL: Final = 80877102
 _TLS: Final = 80877103
 _GSS: Final = 80877104
 _CLEARTEXT_PASSWORD: Final = 3
-# A client whose machine has vanished gives its session up after two minutes. Not every system has these options.
-_KEEPALIVE: Final = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 
 
 @dataclass
@@ -167,10 +166,8 @@ def check_plain_text(settings: PortSettings, host: str, *, needs_password: bool)
 def _tune(accepted: socket.socket) -> None:
     accepted.settimeout(None)
     accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in _KEEPALIVE.items():
-        if hasattr(socket, name):
-            accepted.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    # A client whose machine has vanished gives its session up after two minutes.
+    keep_alive(accepted, idle_s=60, interval_s=10, count=6)
 
 
 def _settings_in(options: str) -> dict[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from quorate import operating_system
 from quorate.kernel import NodeId
 from quorate.lab.processes import sockets
 
@@ -28,7 +29,7 @@ def test_the_owner_of_a_connection_is_found(dialled: int) -> None:
 
 
 def test_both_methods_find_the_same_socket(dialled: int) -> None:
-    assert list(sockets._ask_kernel(dialled)) == list(sockets._read_table(dialled)) != []
+    assert list(operating_system._ask_kernel(dialled)) == list(operating_system._read_table(dialled)) != []
 
 
 def test_the_table_is_read_without_netlink(dialled: int, monkeypatch: pytest.MonkeyPatch) -> None:

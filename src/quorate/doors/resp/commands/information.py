@@ -2,10 +2,8 @@
 
 import os
 import platform
-import resource
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from quorate.doors.resp.commands.client import type_of
@@ -14,6 +12,7 @@ from quorate.doors.resp.table import door_command
 from quorate.doors.resp.version import REDIS_VERSION
 from quorate.doors.resp.wire import DoorReply, Verbatim
 from quorate.kernel import SECOND
+from quorate.operating_system import peak_resident_bytes, resident_bytes
 from quorate.store import maxmemory
 
 _GROUPS: Final = ("default", "all", "everything")
@@ -64,19 +63,12 @@ def _memory(connection: Connection) -> Fields:
     server, db = connection.server, connection.db
     limit_bytes = int(maxmemory.setting_of(server.settings.eviction, "maxmemory", db))
     counted_bytes = server.backend.info().counters.get(f"used_db{db}") if limit_bytes else None
-    # Linux reports the peak in KiB, macOS in bytes.
-    peak_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    page_bytes = os.sysconf("SC_PAGE_SIZE")
-    try:
-        used_bytes = int(Path("/proc/self/statm").read_text().split()[1]) * page_bytes
-    except OSError:
-        # macOS only reports the peak.
-        used_bytes = peak_bytes
+    used_bytes = resident_bytes()
     sizes = {
         "used_memory": counted_bytes or used_bytes,
         "used_memory_rss": used_bytes,
-        "used_memory_peak": max(peak_bytes, used_bytes),
-        "total_system_memory": os.sysconf("SC_PHYS_PAGES") * page_bytes,
+        "used_memory_peak": max(peak_resident_bytes(), used_bytes),
+        "total_system_memory": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         "maxmemory": limit_bytes,
     }
     fields: Fields = {

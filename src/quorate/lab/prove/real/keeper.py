@@ -19,6 +19,7 @@ from typing import Any, Final
 from quorate.kernel.errors import UsageError
 from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.source import describe
+from quorate.operating_system import prepare_forked_child
 from quorate.sim import _outside
 
 # How soon the keeper notices that the test was killed.
@@ -37,6 +38,7 @@ class Keeper:
         if not self._pid:
             try:
                 os.setsid()
+                prepare_forked_child()
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
                 self._calls.close()
                 gc.freeze()  # the test's garbage may have connections, which must stay open
