@@ -2,7 +2,9 @@
 
 import contextlib
 import itertools
+import os
 from functools import cache
+from pathlib import Path
 
 from quorate.lab.processes import program
 from quorate.lab.systems.postgres import debian_places
@@ -17,10 +19,17 @@ def installation():
     return Installation()
 
 
+@cache
+def newer_installation():
+    """Return a server for the forms that version 15 lacks, if NEWER_POSTGRESQL has the folder of its programs."""
+    programs = os.environ.get("NEWER_POSTGRESQL")
+    return Installation(Path(programs)) if programs else installation()
+
+
 @contextlib.contextmanager
-def new_database():
+def new_database(start=installation):
     """Yield the URL of an empty database. Its host is the directory of a socket."""
-    server, name = installation(), f"test_{next(NUMBERS)}"
+    server, name = start(), f"test_{next(NUMBERS)}"
     query = server.control.query
     query(f"CREATE DATABASE {name} TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'en-US' LOCALE 'C.UTF-8'")
     query(f"ALTER DATABASE {name} SET deadlock_timeout = '1s'")

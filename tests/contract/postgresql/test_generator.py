@@ -10,6 +10,7 @@ from tests.contract.postgresql.generator.comparison import POSTGRESQL, Tally, co
 from tests.contract.postgresql.generator.fragments import text_of
 from tests.contract.postgresql.generator.scripts import TOPICS, generate
 from tests.contract.postgresql.generator.systems import PostgreSQL, run
+from tests.contract.postgresql.server import new_database, newer_installation
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
 from tests.searches import sized
 
@@ -17,8 +18,10 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 @pytest.fixture
-def server(postgresql_url):
-    with contextlib.closing(PostgreSQL(postgresql_url)) as connected:
+def server(postgresql_url, topic):
+    is_newer = TOPICS[topic].version > 15
+    database = new_database(newer_installation) if is_newer else contextlib.nullcontext(postgresql_url)
+    with database as url, contextlib.closing(PostgreSQL(url)) as connected:
         yield connected
 
 
@@ -26,7 +29,7 @@ def server(postgresql_url):
 def test_a_script_has_the_answers_of_postgresql_with_and_without_each_index(server, topic):
     """Refusals, errors and empty results agree too easily, so their shares have limits."""
     if not server.knows(TOPICS[topic]):
-        pytest.skip(f"it needs the initdb of PostgreSQL {TOPICS[topic].version} on the PATH")
+        pytest.skip(f"it needs the folder of PostgreSQL {TOPICS[topic].version} or later in NEWER_POSTGRESQL")
     tally = Tally()
     for seed in range(sized(quick=2, soak=25)):
         if difference := compare(server, generate(topic, seed), tally):

@@ -102,8 +102,8 @@ def _account() -> dict[str, Any]:
 class Installation:
     """One real server in a temporary directory."""
 
-    def __init__(self) -> None:
-        self._programs, account = _programs(), _account()
+    def __init__(self, programs: Path | None = None) -> None:
+        self._programs, account = programs or _programs(), _account()
         self.schema: Schema | None = None
         self._cleanup = contextlib.ExitStack()
         self._owner = os.getpid()
