@@ -334,3 +334,66 @@ WITH c AS (SELECT context() AS v) INSERT INTO log (what) SELECT v FROM (SELECT 1
 SELECT context() LIMIT 0
 SELECT context() FROM item LIMIT 1
 SELECT * FROM log ORDER BY id
+
+-- an insert in WITH
+CREATE TABLE box (id uuid PRIMARY KEY, n serial, label text CHECK (label <> 'bad'))
+CREATE TABLE part (id serial PRIMARY KEY, box uuid REFERENCES box, label text)
+INSERT INTO part (label) SELECT 'p' || n FROM generate_series(1, 2500) n
+WITH b AS (SELECT id, label, gen_random_uuid() AS key FROM part ORDER BY id LIMIT 2400),
+  i AS (INSERT INTO box (id, label) SELECT key, label FROM b) UPDATE part SET box = key FROM b WHERE part.id = b.id
+SELECT count(*), count(DISTINCT box), max(n) FROM part JOIN box ON box.id = part.box AND box.label = part.label
+WITH k AS (SELECT gen_random_uuid() AS key), i AS (INSERT INTO part (box) SELECT key FROM k) INSERT INTO box SELECT key FROM k RETURNING n
+WITH i AS (INSERT INTO box VALUES (gen_random_uuid())) DELETE FROM part WHERE false
+!WITH i AS (INSERT INTO box VALUES (gen_random_uuid(), 0, 'bad')) DELETE FROM part
+!WITH i AS (INSERT INTO box VALUES (gen_random_uuid(), 0)) UPDATE part SET box = gen_random_uuid() WHERE id = 1
+!WITH i AS (INSERT INTO part (box) VALUES (gen_random_uuid())) UPDATE box SET label = '' WHERE n = 1
+WITH i AS (INSERT INTO box (id, n) SELECT box, 0 FROM part WHERE id < 3 ON CONFLICT (id) DO UPDATE SET label = 'again') DELETE FROM part WHERE id = 1 RETURNING label
+CREATE SEQUENCE shared
+WITH b AS (SELECT id, nextval('shared') AS k FROM part WHERE id < 5 ORDER BY id FOR UPDATE SKIP LOCKED),
+  i AS (INSERT INTO box SELECT gen_random_uuid(), -k FROM b) UPDATE part SET label = k FROM b WHERE part.id = b.id
+DO $$ DECLARE v int := 7; BEGIN WITH i AS (INSERT INTO box VALUES (gen_random_uuid(), v)) DELETE FROM part WHERE id = v; END $$
+CREATE FUNCTION announce() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '% % %', TG_TABLE_NAME, TG_WHEN, TG_LEVEL; RETURN NEW; END $$
+CREATE TRIGGER a BEFORE INSERT ON box EXECUTE FUNCTION announce(); CREATE TRIGGER b AFTER INSERT ON box FOR EACH ROW EXECUTE FUNCTION announce()
+CREATE TRIGGER a BEFORE UPDATE ON part FOR EACH ROW EXECUTE FUNCTION announce(); CREATE TRIGGER b AFTER UPDATE ON part EXECUTE FUNCTION announce()
+WITH i AS (INSERT INTO box VALUES (gen_random_uuid(), 0)) UPDATE part SET label = '' WHERE id = 9
+SELECT (SELECT count(*) FROM part), count(*), sum(n), count(*) FILTER (WHERE label = 'again'), nextval('shared') FROM box
+?WITH i AS (INSERT INTO box VALUES (gen_random_uuid()) RETURNING id) DELETE FROM part
+?WITH i AS (INSERT INTO box VALUES (gen_random_uuid())) SELECT 1
+?WITH i AS (INSERT INTO box VALUES (gen_random_uuid())) DELETE FROM part USING i
+?WITH i AS (INSERT INTO box VALUES (gen_random_uuid())) DELETE FROM part USING box
+?WITH i AS (INSERT INTO part DEFAULT VALUES) DELETE FROM part
+?WITH i AS (INSERT INTO part DEFAULT VALUES), j AS (INSERT INTO part DEFAULT VALUES) DELETE FROM box
+?WITH i AS (INSERT INTO part (label) SELECT label FROM part), part AS (SELECT 'x' AS label) DELETE FROM box
+?WITH i AS (UPDATE box SET n = 0) DELETE FROM part
+
+-- a sequence in the rows of a write and in its triggers
+CREATE SEQUENCE first; CREATE SEQUENCE second
+CREATE TABLE pair (a int DEFAULT nextval('first'), b int, name text)
+CREATE FUNCTION draw() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.b := nextval(NEW.name); RETURN NEW; END $$
+CREATE TRIGGER draw BEFORE INSERT ON pair FOR EACH ROW EXECUTE FUNCTION draw()
+INSERT INTO pair (name) VALUES ('first') RETURNING *
+INSERT INTO pair (name) VALUES ('second'), ('second'), ('first') RETURNING *
+INSERT INTO pair (a, name) VALUES (0, 'first'), (0, 'first') RETURNING *
+?INSERT INTO pair (name) VALUES ('first'), ('second')
+?INSERT INTO pair (name) VALUES ('second'), ('second') RETURNING currval('first')
+
+-- a check has the time zone of the session
+SET TIME ZONE 'Asia/Tokyo'
+CREATE TABLE shift (id serial PRIMARY KEY, at timestamptz CHECK (extract(hour FROM at) < 12) CHECK (at > '2030-01-01'), day timestamptz CHECK (day = date_trunc('day', day)), n int)
+INSERT INTO shift (at) VALUES ('2030-01-01 01:00')
+SET TIME ZONE 'UTC'
+!INSERT INTO shift (at) VALUES ('2030-01-02 16:00')
+!INSERT INTO shift (day) VALUES ('2030-01-02 15:00')
+!UPDATE shift SET n = 1
+INSERT INTO shift (at) VALUES ('2030-01-02 01:00'), (NULL) RETURNING id
+?INSERT INTO shift (at) VALUES ('2030-01-02 08:00')
+
+-- a check that is not valid applies to each updated row
+CREATE TABLE stock (id int PRIMARY KEY, n numeric(5, 1), name text, note text, twice numeric GENERATED ALWAYS AS (n * 2) STORED)
+INSERT INTO stock VALUES (1, -1, 'a'), (2, 1.5, 'a'), (3, 1, 'Z')
+ALTER TABLE stock ADD CHECK (twice > 0) NOT VALID, ADD CHECK (name < 'B') NOT VALID
+!UPDATE stock SET note = 'x' WHERE id = 1
+!UPDATE stock SET note = 'x' WHERE id = 3
+!INSERT INTO stock VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET note = 'x'
+UPDATE stock SET note = 'x' WHERE id = 2 RETURNING *
+UPDATE stock SET n = 4 WHERE id = 1 RETURNING *

@@ -76,6 +76,8 @@ def compile_tree(
     is_stored: bool = False,
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
+    if isinstance(tree, nodes.Change) and tree.insert:
+        raise unsupported("INSERT inside WITH in this place")
     unit = Unit(relations, compile_term, compile_query, types, values, tree=tree, is_stored=is_stored)
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:

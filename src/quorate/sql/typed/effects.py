@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.relations import Effects
-from quorate.sql.typed.returning import named_tables
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.tree_search import named_tables
 from quorate.sql.typed.trigger_bodies import TriggerBody, body_of
 from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
 

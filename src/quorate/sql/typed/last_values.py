@@ -4,6 +4,7 @@ An identity key is the rowid, so an INSERT takes from its sequence without a cal
 statement has generated an id for each row, and has stored each. After any other one, these functions raise an error.
 """
 
+from collections import Counter
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
@@ -26,7 +27,7 @@ def id_use(tree: nodes.Query | nodes.Change, catalog: Catalog) -> IdUse | None:
     """Return None for a statement that generates no ids."""
     if isinstance(tree, nodes.Query):
         return None
-    if catalog.has_inserting_trigger:
+    if catalog.has_inserting_trigger or tree.insert:
         return IdUse("", is_certain=False)
     table = catalog.describe(str(tree.target.origin)) if tree.verb == "insert" else None
     if table is None or (key := rowid_column(table)) is None:
@@ -40,6 +41,8 @@ class LastValues:
     """Those of one connection."""
 
     def __init__(self) -> None:
+        # How often a function has read or moved each sequence.
+        self.use_counts = Counter[str]()
         self.clear()
 
     def clear(self) -> None:
@@ -51,6 +54,7 @@ class LastValues:
 
     def note_call(self, sequence: str, value: int, *, is_next: bool, is_of_ids: bool) -> None:
         """Note the result of `nextval` or `setval`."""
+        self.use_counts[sequence] += 1
         (self._of_calls if is_of_ids else self._of_ids).pop(sequence, None)
         (self._of_ids if is_of_ids else self._of_calls)[sequence] = value
         self._latest = sequence if is_next else self._latest
@@ -74,4 +78,5 @@ class LastValues:
         if (value := self._of_ids.get(name, self._of_calls.get(name))) is None:
             call = "lastval()" if sequence is None else f"currval('{sequence}')"
             raise sql_error("55000", f"{call} needs an earlier nextval, or a plain INSERT without ids; use RETURNING")
+        self.use_counts[name] += 1
         return value

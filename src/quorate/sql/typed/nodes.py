@@ -259,6 +259,8 @@ class Change:
     origin: FromItem | Join | None = None
     where: Term | None = None
     returning: Items = field(default_factory=list)
+    # An INSERT among the items of its WITH.
+    insert: Change | None = None
 
 
 def fields_of(term: Term) -> list[Term]:

@@ -1,11 +1,13 @@
 """Parses queries, and statements that change rows."""
 
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
+from quorate.sql.typed.tree_search import named_tables
+from quorate.sqlcore import folded
 from quorate.sqlvalues import needs_postgresql, sql_error
 
 _CHANGES: Final = ("insert", "replace", "update", "delete")
@@ -18,13 +20,43 @@ def _selected_from(query: Query) -> Query:
     return Query(nodes.Select([(nodes.Star(), "")], FromItem(query)))
 
 
+class _CommonInsert(NamedTuple):
+    name: str
+    change: nodes.Change
+
+
+_CommonItems: TypeAlias = list[nodes.CommonTable | _CommonInsert]
+
+
+def _write_in_with(verb: str) -> Exception:
+    return needs_postgresql(f"{verb.upper()} inside WITH", "run it as a statement of its own")
+
+
+def _only_insert(items: _CommonItems, main: nodes.Change) -> nodes.Change | None:
+    """Return the INSERT in the WITH of a write. Its name and its place must not matter, since the tree lacks them."""
+    insert = None
+    for place, item in enumerate(items):
+        if isinstance(item, _CommonInsert):
+            later = {folded(one.name) for one in items[place + 1 :]}
+            is_read = folded(item.name) in named_tables(main)
+            if insert or item.change.returning or is_read or later & named_tables(item.change):
+                raise _write_in_with("insert")
+            insert = item.change
+    return insert
+
+
 class Parser(TermParser):
     """The parser of one statement."""
 
     def statement(self) -> Query | nodes.Change:
         """Read the rest of the text."""
-        common = self._common_tables()
-        tree = self._change(common) if self.word in _CHANGES else self._query_with(common)
+        items = self._common_items()
+        tree: Query | nodes.Change
+        if self.word in _CHANGES:
+            tree = self._change([one for one in items if isinstance(one, nodes.CommonTable)])
+            tree.insert = _only_insert(items, tree)
+        else:
+            tree = self._query_with(items)
         self.expect_end()
         return tree
 
@@ -32,19 +64,26 @@ class Parser(TermParser):
 
     def query(self) -> Query:
         """Read a query."""
-        return self._query_with(self._common_tables())
+        return self._query_with(self._common_items())
 
-    def _query_with(self, common: list[nodes.CommonTable]) -> Query:
+    def _query_with(self, items: _CommonItems) -> Query:
+        common = [one for one in items if isinstance(one, nodes.CommonTable)]
+        if len(common) < len(items):
+            raise _write_in_with("insert")
         query = self._query_after(self._simple_query())
         query.common[:0] = common
         return query
 
-    def _common_tables(self) -> list[nodes.CommonTable]:
-        def read() -> nodes.CommonTable:
+    def _common_items(self) -> _CommonItems:
+        def read() -> nodes.CommonTable | _CommonInsert:
             name, columns, _ = self.name(), self._names(), self.expect("as")
             how, _ = self.take("materialized", "not materialized"), self.expect("(")
+            if self.word == "insert":
+                change = self._change([])
+                self.expect(")")
+                return _CommonInsert(name, change)
             if self.word in _CHANGES:
-                raise needs_postgresql(f"{self.word.upper()} inside WITH", "run it as a statement of its own")
+                raise _write_in_with(self.word)
             query, _ = self.query(), self.expect(")")
             return nodes.CommonTable(name, columns, how, query, word != "with")
 

@@ -109,7 +109,7 @@ def _reads_of_write(change: object) -> nodes.Query | None:
     """Return a query that reads the tables of WITH as a write does. Its later clauses may be separate statements."""
     if not isinstance(change, nodes.Change):
         return None
-    if any(isinstance(one, nodes.FromItem) for one in walk([change.conflicts, change.returning])):
+    if any(isinstance(one, nodes.FromItem) for one in walk([change.conflicts, change.returning, change.insert])):
         return None
     origin = nodes.FromItem(change.rows) if change.rows else change.origin
     items = [(term, "") for _, term in change.assignments]

@@ -17,8 +17,8 @@ from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOTED_VALUE, RESULT
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded, quoted
+from quorate.sql.typed.tree_search import named_tables, walk
+from quorate.sqlcore import quoted
 
 
 class Returning(NamedTuple):
@@ -100,12 +100,6 @@ def _with_noted_common(second: Returning, change: nodes.Change, scope: Scope) ->
     if not items:
         return second
     return second._replace(query=f"WITH {', '.join(items)} {second.query}", note_common=notes)
-
-
-def named_tables(tree: object) -> set[str]:
-    """Return the folded names that follow FROM in a part of a statement."""
-    items = (one for one in walk(tree) if isinstance(one, nodes.FromItem))
-    return {folded(one.origin) for one in items if isinstance(one.origin, str)}
 
 
 def _by_second_query(

@@ -4,6 +4,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import is_dataclass
 from typing import Any
 
+from quorate.sql.typed import nodes
+from quorate.sqlcore import folded
+
 
 def children_of(tree: Any) -> list[Any]:
     """Return the fields of a node, or the items of a collection of nodes."""
@@ -26,3 +29,9 @@ def walk(tree: object, is_leaf: Callable[[Any], bool] = lambda _: False) -> Iter
             if is_leaf(node):
                 continue
         waiting += reversed(children_of(node))
+
+
+def named_tables(tree: object) -> set[str]:
+    """Return the folded names that follow FROM in a part of a statement."""
+    items = (one for one in walk(tree) if isinstance(one, nodes.FromItem))
+    return {folded(one.origin) for one in items if isinstance(one.origin, str)}

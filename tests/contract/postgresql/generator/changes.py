@@ -4,6 +4,8 @@ PostgreSQL checks a unique key after each row, in the order of its plan. So the 
 in ways for which that order does not matter.
 """
 
+from dataclasses import replace
+
 from tests.contract.postgresql.generator import queries
 from tests.contract.postgresql.generator.fragments import Parameter, listed, optional, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Forms, columns_of
@@ -171,3 +173,22 @@ def change_of_reference(scope, table):
         f"DELETE FROM {table.name} WHERE up = {parent}",
     ]
     return scope.dice.choice(statements)
+
+
+def with_insert(scope):
+    """Generate a write whose WITH adds to the log, from rows that the write may change."""
+    dice = scope.dice
+    table = dice.choice(scope.tables)
+    flat = replace(scope, query_depth=0)
+    shared = words(f"SELECT * FROM {table.name}", where(scope.seeing(columns_of(table))))
+    rows = scope.seeing(columns_of(table, "r"))
+    origin = dice.choice(["shared", table.name])
+    logged = words("INSERT INTO log SELECT r.id,", term(rows, "int"), f"FROM {origin} r", where(rows))
+    both = flat.seeing(columns_of(table) + columns_of(table, "shared"))
+    match = f"shared WHERE shared.id = {table.name}.{dice.choice(['id', 'up'])}"
+    writes = [
+        change_form(flat, table),
+        words("UPDATE", table.name, _assignments(both, table), "FROM", match, _returning(both)),
+        words("DELETE FROM", table.name, "USING", match, _returning(both)),
+    ]
+    return sql("WITH shared AS ({}), logged AS ({}) {}", shared, logged, dice.choice(writes))

@@ -60,6 +60,12 @@ def _change(scope):
     return [Transaction([Step(changes.change(scope)), *_contents(scope)], ending)]
 
 
+def _common_insert(scope):
+    return [
+        Transaction([Step(changes.with_insert(scope)), *_contents(scope), _LOG], scope.dice.choice(["", "ROLLBACK"]))
+    ]
+
+
 def _upsert(scope):
     return [Transaction([Step(changes.change(scope, changes.upsert)), *_contents(scope)])]
 
@@ -245,6 +251,7 @@ TOPICS = {
     "changes": Topic(_change, key_share=0.2),
     "upserts": Topic(_upsert, query_depth=0, index_count=3, types=("text", "json", "array")),
     "cascades": Topic(_change, key_share=1, index_count=1),
+    "common-inserts": Topic(_common_insert, key_share=0.6, index_count=1),
     "migrations": Topic(_migration, query_depth=0, key_share=0.7, index_count=1),
     "orphans": Topic(_references, query_depth=0, key_share=1, orphan_share=0.8, index_count=1),
     "composites": Topic(_composite, query_depth=0, orphan_share=0.2, has_composite_keys=True, index_count=1),

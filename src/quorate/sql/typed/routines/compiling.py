@@ -10,7 +10,9 @@ from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relations
 from quorate.sql.typed.routines.bindings import Bindings, WholeRows, add_variables, late_mark, refuse_ambiguous
+from quorate.sql.typed.routines.common_inserts import plan_with_insert
 from quorate.sql.typed.routines.function_calls import EarlyCall, FunctionCalls
+from quorate.sql.typed.routines.row_checks import unseen_checks
 from quorate.sql.typed.routines.write_plans import WritePlan, plan_write, triggers_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope, Unit
@@ -38,7 +40,9 @@ class RoutinePlan(NamedTuple):
 
 
 def needs_routines(tree: nodes.Query | nodes.Change, catalog: Catalog) -> bool:
-    """Return whether a statement of the application calls stored functions or fires triggers."""
+    """Return whether a statement of the application calls stored functions or writes its rows one by one."""
+    if isinstance(tree, nodes.Change) and (tree.insert or unseen_checks(tree, catalog)):
+        return True
     if not catalog.routines:
         return False
     if isinstance(tree, nodes.Change) and triggers_of(tree, catalog):
@@ -65,14 +69,16 @@ def compile_with_routines(
     scope.unit.functions = calls
     effects = effects_of(tree, catalog)
     compiled = compile_in(scope, tree, effects)
-    if bindings is not None:
-        refuse_ambiguous(bindings, tree, scope)
     write = None
-    if isinstance(tree, nodes.Change) and triggers_of(tree, catalog):
+    if isinstance(tree, nodes.Change) and tree.insert:
+        write = plan_with_insert(tree, scope, catalog, marks)
+    elif isinstance(tree, nodes.Change) and (triggers_of(tree, catalog) or unseen_checks(tree, catalog)):
         if effects.triggers:
             what = f'this write, which fires trigger functions and also "{effects.triggers[0].name}",'
             raise unsupported(what, "give that trigger a function too")
         write = plan_write(tree, scope, catalog, marks)
+    if bindings is not None:
+        refuse_ambiguous(bindings, tree, scope)
     if compiled.skipped:
         raise unsupported("skipping the conflicts of an exclusion constraint with functions or triggers", "name a key")
     if calls.is_used and isinstance(tree, nodes.Query):  # SQLite must not call them while the application fetches rows

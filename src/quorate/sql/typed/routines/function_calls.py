@@ -16,7 +16,6 @@ from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.operands import Value, coerced, is_convertible
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import TypedColumn
-from quorate.sql.typed.returning import named_tables
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
@@ -26,7 +25,7 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import names_one_row
-from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sql.typed.tree_search import children_of, named_tables, walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import INT4, TEXT, sql_error
 

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple
 
 from quorate.sql.concurrent.workspace import SchemaChangedError
@@ -227,23 +227,52 @@ class _TableWrite:
 
     def run(self) -> Outcome:
         plan = self._plan
+        second = None
         hold_definition(self._services, self._table.name)
+        if plan.insert:
+            second = _TableWrite(self._queue, plan.insert, self._values)
+            hold_definition(self._services, plan.insert.table.name)
         self._check_schema()
         # The statement must not see what its own triggers write.
         reads_first = self._has_writing_trigger and plan.reads_tables
         if not reads_first:
             self._begin()
+        use_counts = self._services.companion.last_values.use_counts
+        earlier_counts = use_counts.copy()
         found = run_query(
             self._services, plan.source, self._values, reads_tables=plan.reads_tables, has_effects=plan.has_effects
         )
         self._check_schema()
+        sequences = {name: use_counts[name] for name in use_counts - earlier_counts}
+        if second is None:
+            return self._write_found(found, sequences)
+        split = 1 + second._plan.width
+        outcome = self._write_found([one[split:] for one in found if not one[0]], sequences)
+        second._write_found([one[1:split] for one in found if one[0]], sequences)
+        return outcome
+
+    def _require_unused(self, sequences: dict[str, int]) -> None:
+        """PostgreSQL would compute the next row only now. So the sequences of step 1 must be as that has left them."""
+        for name, count in sequences.items():
+            if self._services.companion.last_values.use_counts[name] != count:
+                what = (
+                    f'a use of the sequence "{name}" in both the rows of a write and its BEFORE triggers or RETURNING'
+                )
+                raise unsupported(what, "use it in one of them, or write one row at a time")
+
+    def _write_found(self, found: list[Values], sequences: dict[str, int]) -> Outcome:
+        plan = self._plan
         self._begin()
         if plan.verb == "insert":
             rows = [_Row("insert", None, None, one) for one in found]
         else:  # a row may have several matches in FROM
             rows = [self._found_row(plan.verb, one) for one in {one[0]: one for one in found}.values()]
-        for start in range(0, len(rows), self._batch_count):
-            self._run_batch(self._with_ids(rows[start : start + self._batch_count]))
+        starts = set(range(0, len(rows), self._batch_count))
+        if sequences and rows:  # the last row is a batch of its own, so that the check follows all others
+            starts.add(len(rows) - 1)
+        for start, end in pairwise([*sorted(starts), len(rows)]):
+            self._require_unused(sequences)
+            self._run_batch(self._with_ids(rows[start:end]))
         for verb in reversed(self._verbs):
             changed = self._changed[verb]
             changed.last_events = list(self._due_events(verb, "after"))
@@ -270,12 +299,14 @@ class _TableWrite:
         return _Row(verb, found[0], old, tuple(map(given.get, self._names, old)), rest[len(given) :])
 
     def _with_ids(self, rows: list[_Row]) -> list[_Row]:
-        """Give new rows their generated ids, if a trigger or `excluded` sees them before they are written."""
+        """Give new rows their generated ids, if a trigger, a check or `excluded` sees them before they are written."""
         if self._plan.verb != "insert" or (key := rowid_column(self._definition)) is None:
             return rows
         place = self._names.index(folded(key.name))
         lacking = {at: one.new for at, one in enumerate(rows) if one.new and one.new[place] is None}
-        if lacking and (self._plan.conflict_source or self._of_kind("insert", "before", is_for_rows=True)):
+        if lacking and (
+            self._plan.conflict_source or self._plan.checks or self._of_kind("insert", "before", is_for_rows=True)
+        ):
             ids = reserve_ids(self._services, self._table.name, len(lacking))
             for (at, new), number in zip(lacking.items(), ids, strict=True):
                 rows[at] = rows[at]._replace(new=(*new[:place], number, *new[place + 1 :]))
@@ -307,6 +338,9 @@ class _TableWrite:
                 self._require_identities(result)
                 row = row._replace(new=result)
         self._require_unchanged(row)
+        if row.new is not None:
+            for check in self._plan.checks:
+                check.require(self._services.space.engine, row.new)
         return row
 
     def _require_identities(self, new: Values) -> None:

@@ -15,10 +15,11 @@ from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.queries import compile_common, compile_items
 from quorate.sql.typed.relations import Relation, TypedColumn
-from quorate.sql.typed.returning import named_tables, reads_changed_table
+from quorate.sql.typed.returning import reads_changed_table
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import TriggerDefinition
 from quorate.sql.typed.routines.reach import reach_of
+from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
 from quorate.sql.typed.routines.variables import value_of
 from quorate.sql.typed.row_notes import NOTE_MATCH
 from quorate.sql.typed.schema.catalog import Catalog
@@ -26,6 +27,7 @@ from quorate.sql.typed.scopes import UNLIMITED, Scope
 from quorate.sql.typed.sources import stored_table
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
+from quorate.sql.typed.tree_search import named_tables
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
@@ -53,6 +55,11 @@ class WritePlan(NamedTuple):
     has_effects: bool = False
     # Whether RETURNING or ON CONFLICT may read one.
     reads_late: bool = False
+    checks: Sequence[RowCheck] = ()
+    # The number of columns of the source.
+    width: int = 0
+    # The INSERT in its WITH. A row of the source then has whether it belongs to that, its columns, and the own ones.
+    insert: "WritePlan | None" = None
 
 
 def triggers_of(change: nodes.Change, catalog: Catalog) -> list[TriggerDefinition]:
@@ -78,10 +85,10 @@ def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iter
     early_count = len(scope.unit.tables)
     returning, carried = _returning(change, table, scope, marks)
     reads_late = len(scope.unit.tables) > early_count
-    plan = WritePlan(table, change.verb, "", returning=returning, alias=alias)
+    plan = WritePlan(table, change.verb, "", returning=returning, alias=alias, checks=unseen_checks(change, catalog))
     target = f"{name} AS {quoted(alias)}"
     if change.verb == "insert":
-        plan = plan._replace(source=prefix + _whole_new_rows(change, table, outer))
+        plan = plan._replace(source=prefix + _whole_new_rows(change, table, outer), width=len(table.columns))
         plan = plan._replace(reads_tables=len(outer.unit.tables) > seen_count)
         if change.conflicts:
             early_count = len(scope.unit.tables)
@@ -93,6 +100,7 @@ def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iter
         strength = "UPDATE" if change.verb == "delete" else "NO KEY UPDATE"
         query = f"{_selected(alias, [*values.values(), *carried])}{tables} WHERE {' AND '.join(conditions) or 1}"
         plan = plan._replace(source=f"{prefix}{query} FOR {strength} OF {quoted(alias)}", assigned=tuple(values))
+        plan = plan._replace(width=1 + len(table.columns) + len(values) + len(carried))
     return plan._replace(has_effects=Role.EFFECT in scope.unit.facts.roles, reads_late=reads_late)
 
 

@@ -1,0 +1,89 @@
+"""The checks that SQLite would not evaluate as PostgreSQL does. A write with such a check tests each row by itself.
+
+The stored text of a check has the time zone of its definition, but PostgreSQL takes that of the session. And SQLite
+skips a check whose columns an update does not set, although an old row may violate one that is NOT VALID.
+"""
+
+import sqlite3
+from functools import lru_cache
+from typing import NamedTuple
+
+import apsw
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.effects import effects_of
+from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.columns import relation_of
+from quorate.sql.typed.schema.errors import violation
+from quorate.sql.typed.schema.index_texts import condition_sql
+from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition
+from quorate.sql.typed.stored_views import zone_of_literals
+from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import Values, folded, quoted
+
+
+class RowCheck(NamedTuple):
+    """One check of a table."""
+
+    table: str
+    name: str
+    # It takes a row, and gives whether that fails in this session, and whether it fails the stored text.
+    query: str
+
+    def require(self, engine: apsw.Connection, row: Values) -> None:
+        """Raise an error unless a row may be written."""
+        fails_here, fails_as_stored = engine.execute(self.query, row).get
+        if fails_here:
+            text = f'new row for relation "{self.table}" violates check constraint "{self.name}"'
+            raise violation("23514", text, self.table, constraint=self.name)
+        if fails_as_stored:
+            what = f'a row that violates the check "{self.name}" only in the time zone of its definition'
+            raise unsupported(what, "write AT TIME ZONE in the check")
+
+
+def unseen_checks(change: nodes.Change, catalog: Catalog) -> list[RowCheck]:
+    """Return those for a write. If it uses what only SQLite has, SQLite's rules apply."""
+    table = catalog.describe(str(change.target.origin))
+    if table is None or change.verb == "delete" or change.target.schema not in ("", "main", "temp"):
+        return []
+    assignments = [*change.assignments, *(pair for one in change.conflicts for pair in one.assignments)]
+    updated = {folded(name) for names, _ in assignments for name in names}
+    checks = []
+    for one in table.constraints:
+        if one.check and one.is_typed:
+            local = _local_text(ZONE.get(), table, one)
+            is_skipped = bool(updated) and updated.isdisjoint(map(folded, one.columns))
+            if local != one.stored or (is_skipped and not one.is_valid):
+                query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({_given_row(table)})"
+                checks.append(RowCheck(table.name, one.name, query))
+    if checks and (change.resolution or table.stored or effects_of(change, catalog).triggers):
+        return []
+    return checks
+
+
+@lru_cache(1024)
+def _local_text(zone: str, table: TableDefinition, check: ConstraintDefinition) -> str:
+    """Return a check for the zone of the session. If no zone matters, that is its stored text."""
+
+    def compiled() -> str:
+        with with_literals_in(zone_of_literals(check.stored)):
+            return condition_sql(check.check, relation_of(table))
+
+    try:
+        local = compiled()
+    except sqlite3.Error:  # an earlier release has accepted it
+        return check.stored
+    with in_zone("" if zone else "Etc/GMT+1"):
+        return check.stored if compiled() == local else local
+
+
+def _given_row(table: TableDefinition) -> str:
+    given = []
+    complete = []
+    for column in table.columns:
+        name = quoted(column.name)
+        mark = "CAST(? AS REAL)" if column.type.name in ("float4", "float8") else "?"
+        given.append(f"{mark} COLLATE {quoted(column.stored.collation)} AS {name}")
+        complete.append(f"{column.stored.generated or name} AS {name}")
+    return f"SELECT {', '.join(complete)} FROM (SELECT {', '.join(given)})"
