@@ -268,6 +268,8 @@ class LockHolder(Attendee):
     def release(self, trail_count: int, kept: messages.Keys | None = None) -> None:
         """Give up the locks after a point of the trail, except for some."""
         later, lowered = self.trail[trail_count:], {}
+        if kept and self.held and dict(later).keys() <= kept.keys():
+            return
         self.trail[trail_count:] = [one for one in later if one[0] in kept] if kept else ()
         for key, before in reversed(later):
             if not (kept and key in kept):

@@ -55,6 +55,13 @@ def rewrite_insert(tokens: Tokens, table: TableFacts, name_place: int) -> None:
     tokens.texts[start:end] = [f" ({', '.join(targets)}) {query} WHERE 1 ", *[""] * (end - start - 1)]
 
 
+def leaves_out_one_id(tokens: Tokens, table: TableFacts, name_place: int) -> bool:
+    """Return whether an INSERT has exactly one row, and gives it no id."""
+    names, _, rows = _listed_columns(tokens, table, name_place)
+    is_one_row = tokens.has(rows, "values (") and tokens.closing[rows + 1] + 1 == end_of_rows(tokens, rows)
+    return is_one_row and not any(_is_id(table, name) for name in names)
+
+
 def triggers_choose_ids(engine: apsw.Connection, table: TableFacts, text: str) -> bool:
     """Return whether the triggers of a statement may use ids of a table. They could be those of its own rows."""
     from apsw.ext import query_info

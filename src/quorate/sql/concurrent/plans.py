@@ -13,7 +13,13 @@ import apsw
 from quorate.sql.concurrent.cached_ids import cache_count_of
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
 from quorate.sql.concurrent.long_inserts import GAP, without_middle_rows
-from quorate.sql.concurrent.new_ids import end_of_rows, is_blind_target, rewrite_insert, triggers_choose_ids
+from quorate.sql.concurrent.new_ids import (
+    end_of_rows,
+    is_blind_target,
+    leaves_out_one_id,
+    rewrite_insert,
+    triggers_choose_ids,
+)
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.upserts import rewrite_upsert, tables_of_trigger_upserts
 from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
@@ -45,6 +51,7 @@ class Plan:
     columns: tuple[tuple[str, str | None], ...] = ()
     is_loggable: bool = True
     has_triggers: bool = False
+    has_foreign_keys: bool = False
     has_virtual_tables: bool = False
     may_fail_halfway: bool = False
     reads_temporary: bool = False
@@ -61,6 +68,9 @@ class Plan:
     inserted: TableFacts | None = None
     cache_count: int = 1
     renumbered: list[TableFacts] = field(default_factory=list)
+    # Whether it takes exactly one id of `inserted`, and whether that row needs no further lock before the commit.
+    takes_one_id: bool = False
+    has_plain_row: bool = False
     # See `LockingRewrite`.
     targets: list[Target] = field(default_factory=list)
     outer: list[int] = field(default_factory=list)
@@ -95,6 +105,8 @@ class Planner:
         self.keys = RowKeys(self.schema)
         # Table → the id after the last one that this client has got.
         self.likely_ids: dict[str, int] = {}
+        # The tables for which that guess has been wrong, because other clients insert too.
+        self.contended_tables: set[str] = set()
         self._by_root = {one.root_page: one.table for one in self.schema.entries.values()}
         self._known: dict[tuple[str, bool | None], Plan] = {}
         self._known_length = 0
@@ -146,6 +158,7 @@ class Planner:
         plan.tables = tuple(names)
         plan.is_loggable &= all(table.is_loggable for table in written)
         plan.has_triggers = any(table.has_triggers for table in written)
+        plan.has_foreign_keys = any(table.references or table.referrers for table in written)
         return plan, list(written)
 
     def _reads_no_table(self, engine: apsw.Connection, address: str) -> bool:
@@ -215,6 +228,9 @@ class Planner:
         plan.is_lenient = plan.may_skip or tokens[end] == "on"
         needs_ids = tokens[verb] != "update" and not table.primary_key and not table.owner
         if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
+            plan.takes_one_id = leaves_out_one_id(tokens, table, place)
+            has_only_deferred_parents = all(key.is_deferred for key in table.references)
+            plan.has_plain_row = has_only_deferred_parents and not self.keys.unique_indexes(engine, table)
             rewrite_insert(tokens, table, place)
             plan.inserted = table
             plan.cache_count = cache_count_of(table, self.schema.entries[folded(name)].sql)

@@ -83,7 +83,11 @@ class StatementRun:
     def _start(self, text: str, *, guesses_ids: bool) -> None:
         space, engine, recorder, plan = self._space, self._space.engine, self._space.recorder, self.plan
         for table, supply in self.ids.items():
-            supply.begin_run(lowest_new_id(engine, table), space.planner.likely_ids.get(table.name, 0) * guesses_ids)
+            if table is plan.inserted and plan.takes_one_id and len(supply.granted) >= len(self._items):
+                supply.begin_run(0, 0)  # it will guess none
+            else:
+                likely = space.planner.likely_ids.get(table.name, 0) if guesses_ids else 0
+                supply.begin_run(lowest_new_id(engine, table), likely)
         space.run("SAVEPOINT statement")
         self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted)
         self.changes, self.rows, self.count, self.error, self.guards, self._locked = RowLog(), [], 0, None, {}, {}
@@ -102,7 +106,7 @@ class StatementRun:
                     self.count += count
                 space.deferrals.check_statement(engine)
                 # In SQLite's count, an old orphan that goes cancels a new one.
-                if checks_keys and not recorder.has_failed:
+                if checks_keys and plan.has_foreign_keys and not recorder.has_failed:
                     space.check_references(self.changes.between(first))
             if checks_keys and space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)

@@ -32,7 +32,7 @@ from quorate.sql.concurrent.workspace import is_about_foreign_key
 from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
 from quorate.sql.dbapi.statements import Steps
-from quorate.sqlcore import Head, View, messages
+from quorate.sqlcore import Head, TableFacts, View, messages
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _RELEASING_RUN_COUNT: Final = 3
@@ -114,8 +114,8 @@ class LockingStatement:
         self._is_fresh = True
         return None
 
-    def _started(self) -> StatementRun:
-        space, held = self._space, self._locks.held
+    def _planned(self) -> StatementRun:
+        space = self._space
         self._undo()
         space.move(space.head)
         space.check_schema()
@@ -129,13 +129,34 @@ class LockingStatement:
             self._obstacles = self._run.obstacles()
         if (table := self._run.plan.inserted) and plan.cache_count > 1:
             space.cached_ids.lend(space.engine, table, self._run.ids[table])
-        self._run.start(guesses_ids=all(held.get(table.name) != messages.WRITE for table in self._run.ids))
         return self._run
+
+    def _maybe_get_id_first(self, run: StatementRun, table: TableFacts) -> bool:
+        """Make the only request of a plain INSERT before its run, if a guessed id would probably be wrong.
+
+        That saves the second run. Return False if the answer has shown another version.
+        """
+        plan = run.plan
+        supply = run.ids[table]
+        is_request_known = plan.is_blind and plan.takes_one_id and plan.has_plain_row and len(self._items) == 1
+        if not is_request_known or supply.granted or not self._may_move or run.error is not None:
+            return True
+        if table.name not in self._space.planner.contended_tables or self._locks.held.get(table.name) == messages.WRITE:
+            return True
+        snapshot = self._space.head
+        supply.begin_run(lowest_new_id(self._space.engine, table), 0)
+        supply.take(None)
+        self._maybe_get_ids(run, {})
+        return self._space.head is snapshot
 
     def _try_run(self) -> StatementRun | None:
         """Run the statement once, and return None if it has to run again."""
-        space, began = self._space, self._clock.now()
-        run = self._started()
+        space = self._space
+        run = self._planned()
+        if run.plan.inserted is not None and not self._maybe_get_id_first(run, run.plan.inserted):
+            return None
+        began = self._clock.now()
+        run.start(guesses_ids=all(self._locks.held.get(table.name) != messages.WRITE for table in run.ids))
         run.took_s = (self._clock.now() - began) / 1e9
         has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles
         if run.error is not None:
@@ -230,9 +251,13 @@ class LockingStatement:
         written, deferred = self._space.keys_of(run.changes, dict(run.conflicts))
         if len(written) > messages.HELD_COUNT_MAX // 10:  # a row with a range has dozens of keys
             return self._maybe_lock_large(run, obstacles)
-        merge(written, dict.fromkeys(run.plan.locked_tables, messages.WRITE))
-        wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
-        merge(wanted.setdefault(_WAIT, {}), written)
+        for table in run.plan.locked_tables:
+            written[table] = messages.WRITE
+        if run.guards:
+            wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
+            merge(wanted.setdefault(_WAIT, {}), written)
+        else:
+            wanted = {_WAIT: written.copy()}
         follow = self._following(run)
         if obstacles or follow:
             merge(wanted[_WAIT], obstacles | follow)
@@ -319,7 +344,9 @@ class LockingStatement:
                 is_right = False
             for table, supply in guessing.items():
                 ids = answer.ids.get(table.name, [])
-                is_right &= supply.grant(ids, self._locks.era)
+                if not supply.grant(ids, self._locks.era):
+                    is_right = False
+                    self._space.planner.contended_tables.add(table.name)
                 self._kept |= {messages.row_key(table.name, one): messages.WRITE for one in ids}
                 self._kept[table.name] = messages.SHARE
                 self._space.planner.likely_ids[table.name] = ids[-1] + 1 if ids else 0
