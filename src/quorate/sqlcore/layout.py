@@ -6,6 +6,7 @@ that it changes under the name (level, number, tag). So a name is never used for
     head                    the current version
     origin                  for a copy: the version that it was made from. It is optional, and only informs operators
     page:NAME               level 0: a block; level 1: the tags of 256 blocks; level 2: the tags of 256 of those
+                            level 3: a piece of a large row log. No version has it, so its own commit "replaces" it
     reader:ID               a version that a slow reader still needs
     record:SEQUENCE:TAG:N   the pages that a commit has added and replaced
 """

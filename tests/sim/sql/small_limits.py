@@ -6,6 +6,7 @@ from quorate.sqlcore import messages
 
 def lower_limits(monkeypatch, large_row_count=3):
     monkeypatch.setattr(following, "ROW_COUNT_MIN", 1)
+    monkeypatch.setattr(following, "PIECE_BYTES", 40)
     monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 1_000)
     monkeypatch.setattr(transaction, "PACK_KEY_COUNT", 1)
     monkeypatch.setattr(large_runs, "ROW_COUNT_MIN", large_row_count)

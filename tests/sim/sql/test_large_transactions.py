@@ -65,7 +65,7 @@ async def test_packed_locks_outlast_an_election_and_end_with_their_savepoint(bed
 
 @simulated
 async def test_a_rollback_to_a_savepoint_loses_no_followed_commit(bed):
-    holder = await bed.begin(FILL, ADD(1), "SAVEPOINT s")
+    holder = await bed.begin(FILL, ADD(1), "SAVEPOINT s", FILL)
     await bed.begin(ADD(2), "COMMIT")
     with marks.expect("sql: a long transaction followed other commits"):
         assert await holder("SELECT n FROM t") == [(1,), (1,), (0,)]

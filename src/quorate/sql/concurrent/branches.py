@@ -17,9 +17,11 @@ from typing import Any, Final
 import apsw
 
 from quorate.kernel import marks
-from quorate.sql.concurrent.following import MissingLogError, commits_between
+from quorate.kernel.errors import DefiniteError
+from quorate.sql.concurrent.following import MissingLogError, commits_between, keys_of_longer_logs
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.staging import MergedCommit, StagedPages
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
@@ -195,12 +197,18 @@ class Branch:
         """Whether SQLite has committed its own changes."""
         return self._staged is not None
 
-    def finish(self, request: messages.LockRequest, tag: bytes) -> partial[MergedCommit]:
-        """Upload the pages, get the lock COMMIT with a request, and return the commit. It may be called again."""
+    def finish(self, request: messages.LockRequest, tag: bytes, log: RowLog | None = None) -> partial[MergedCommit]:
+        """Upload the pages, get the lock COMMIT with a request, and return the commit. It may be called again.
+
+        A log must have all changes of the transaction. It is stored if that helps a follower.
+        """
         space = self._space
         if self._staged is None:
             self._staged = StagedPages(self._pages, self.origin, space.take_changes(self._pages.new_tag()))
         self._run(self._staged.upload())
+        if log is not None and self._locks.busy_among(keys_of_longer_logs(len(log))):
+            with contextlib.suppress(DefiniteError):  # such as a lack of space
+                self._run(self._staged.upload_log(log.encoded_parts()))
         space.session.pinned = View(self.origin, (*filter(None, [self._late]), self._staged.changes))
         if not space.engine.in_transaction:
             space.run("BEGIN")

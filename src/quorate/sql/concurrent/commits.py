@@ -168,7 +168,7 @@ def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
     branch.owned = dict.fromkeys(tx.read_tables, branch.applied)
     with contextlib.suppress(SerializationFailure):
-        merged = branch.finish(request, tag)
+        merged = branch.finish(request, tag, None if _is_private(tx) else tx.space.log)
         if tx.locks.loss_count == loss_count:  # otherwise only a replay of its own log shows that it still applies
             return merged
     tx.space.reset()

@@ -12,6 +12,8 @@ from enum import Enum, auto
 from itertools import islice
 from typing import Final
 
+import apsw
+
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.following import MissingLogError, commits_between
@@ -21,10 +23,10 @@ from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.side_views import side_view
-from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.transaction import PACK_KEY_COUNT, RowTransaction, current_head
 from quorate.sql.concurrent.visits import check_actions
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sqlcore import Head, View, messages
+from quorate.sqlcore import Head, RowDiffersError, View, messages
 
 ROW_COUNT_MIN: Final = 4_000
 PART_ROW_COUNT: Final = 2_500
@@ -140,6 +142,8 @@ def lock_newcomers(tx: RowTransaction, run: StatementRun, snapshot: Head) -> Non
             return
         with suppress(MissingLogError):
             for _, changes in commits_between(space.session, snapshot.sequence, space.head.sequence):
+                if len(keys) > PACK_KEY_COUNT:  # an import, whose rows are unlikely to change again
+                    break
                 for one in changes:
                     if one.new is not None and one.table in run.changes.tables and one.table in tx.locks.held:
                         table = space.schema.table(space.engine, one.table)
@@ -167,7 +171,7 @@ def maybe_carry_over(space: Workspace, run: StatementRun) -> bool:
         if space.has_foreign_keys:
             check_actions(space, run)
         space.check_immediate(run.changes)
-    except (SerializationFailure, sqlite3.IntegrityError):
+    except (SerializationFailure, sqlite3.IntegrityError, apsw.ConstraintError, RowDiffersError):
         return False
     marks.hit("sql: a large statement was validated by its rows")
     return True

@@ -145,12 +145,14 @@ class StatementRun:
     def show_on(self, head: Head) -> None:
         """Show the log and the changes of the latest run on another version. `undo` and `keep` still apply."""
         space = self._space
-        length = len(space.log)
-        space.log.extend(self.changes)
+        space.run("ROLLBACK TO statement; RELEASE statement")
         try:
-            space.rebase(head, self.stops_at(length))
+            space.move(head)
         finally:
-            space.log.cut(length)
+            if space.engine.in_transaction:
+                space.run("SAVEPOINT statement")
+        space.replay(self.changes)
+        space.replayed_count += len(self.changes)
 
     def undo(self) -> None:
         """Take back the latest run, if it was not kept."""

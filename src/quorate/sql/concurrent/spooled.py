@@ -99,6 +99,12 @@ class SpooledList(Generic[T]):
             items = chain(chain.from_iterable(map(self._load, chunks)), self._tail)
         return islice(items, start - first, None if end is None else end - first)
 
+    def encoded_parts(self) -> Iterator[bytes]:
+        """Yield lists in MessagePack, which together have all items."""
+        for chunk in self._chunks:
+            yield self._file.read(chunk.extent)
+        yield messages.encode(self._tail)
+
     def _load(self, chunk: _Chunk) -> list[T]:
         return self._decoder.decode(self._file.read(chunk.extent))
 

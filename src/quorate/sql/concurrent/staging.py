@@ -4,16 +4,19 @@ The early pages are staged as the parts of a commit that never happens, so colle
 The real commit expects the records of these parts, and deletes them.
 """
 
+from collections.abc import Iterable
 from functools import partial
 from itertools import chain, islice
 
 from quorate.kernel import marks
+from quorate.sql.concurrent.following import log_pages
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import Write, repeated
 from quorate.sql.databases.pages import Pages
 from quorate.sqlcore import (
     FANOUT,
     FORMAT,
+    LAST_PART,
     ZEROS,
     Changes,
     Head,
@@ -37,6 +40,9 @@ class StagedPages:
         # The keys of the records of the parts, and the blocks in them as in `Changes.written`.
         self.keys: list[bytes] = []
         self.stored: dict[int, int] = {}
+        # The keys of the records and the names of the pages for its row log, once all are stored.
+        self.log_keys: list[bytes] = []
+        self.log_names: list[bytes] = []
 
     def has(self, number: int) -> bool:
         """Return whether a block was uploaded."""
@@ -44,29 +50,44 @@ class StagedPages:
 
     async def upload(self) -> None:
         """Store the blocks. After an error, the next call continues."""
-        pages, layout, changes = self.pages, self.pages.layout, self.changes
+        changes = self.changes
         blocks = ((number, changes.get(number) or ZEROS) for number in changes.numbers() if not self.has(number))
         left = (pair for pair in blocks if pair[1] != ZEROS)
-        while changes.count > versions.RECENT_COUNT_MAX:
-            part = dict(islice(left, versions.PART_PAGE_COUNT if self.keys else 0))
-            if self.keys and not part:
-                return
+        while changes.count > versions.RECENT_COUNT_MAX and (part := dict(islice(left, versions.PART_PAGE_COUNT))):
             marks.hit("sql: a branch staged pages")
             named = {page_name(0, number, changes.tag): block for number, block in part.items()}
-            # Collectors go in order, and the origin is being read. So they stop at the first commit after it.
-            key = layout.record(self.origin.sequence + 2, changes.tag, len(self.keys))
-            puts = {layout.page(name): block for name, block in named.items()}
-            puts[key] = encode(Record(pages.wall_ms(), b"".join(named), b""))
-            # A request that arrives after the commit must not bring back a record that lists pages. So the first
-            # part is empty, and the others expect it.
-            expected = dict.fromkeys(self.keys[:1], FORMAT)
-            await repeated(
-                pages.db, partial(pages.keys.write, Write(expected, puts, [layout.cleanup] * self.is_cleanup))
-            )
-            self.keys.append(key)
+            await self._add_part(self.keys, changes.tag, named, is_cleanup=self.is_cleanup)
             for (name, block), number in zip(named.items(), part, strict=True):
-                pages.cache.put(name, block)
+                self.pages.cache.put(name, block)
                 self.stored[number // FANOUT] = self.stored.get(number // FANOUT, 0) | 1 << number % FANOUT
+
+    async def upload_log(self, parts: Iterable[bytes]) -> None:
+        """Store a row log for followers. After an error the commit can go on, and collectors remove these parts."""
+        tag = self.pages.new_tag()
+        keys: list[bytes] = []
+        names = []
+        for name, piece in log_pages(parts, tag):
+            await self._add_part(keys, tag, {name: piece}, is_cleanup=False)
+            names.append(name)
+        marks.hit("sql: a large commit stored its log")
+        self.log_keys = keys
+        self.log_names = names
+
+    async def _add_part(self, keys: list[bytes], tag: bytes, named: dict[bytes, bytes], *, is_cleanup: bool) -> None:
+        """Store some pages, and add the key of their record to those of the earlier parts."""
+        pages = self.pages
+        layout = pages.layout
+        # A request that arrives after the commit must not bring back a record that lists pages. So the first part is
+        # empty, and the others expect it.
+        if named and not keys:
+            await self._add_part(keys, tag, {}, is_cleanup=is_cleanup)
+        # Collectors go in order, and the origin is being read. So they stop at the first commit after it.
+        key = layout.record(self.origin.sequence + 2, tag, len(keys))
+        puts = {layout.page(name): block for name, block in named.items()}
+        puts[key] = encode(Record(pages.wall_ms(), b"".join(named), b""))
+        write = Write(dict.fromkeys(keys[:1], FORMAT), puts, [layout.cleanup] if is_cleanup else [])
+        await repeated(pages.db, partial(pages.keys.write, write))
+        keys.append(key)
 
 
 class _WholeFile(Changes):
@@ -110,8 +131,13 @@ class MergedCommit(Commit):
         unused = dict.fromkeys(chain(late.numbers(), range(late.floor, block_count(staged.changes.size_bytes))))
         self._replaced += [page_name(0, number, staged.changes.tag) for number in unused if staged.has(number)]
         await super().prepare()
-        self.write.expected |= dict.fromkeys(staged.keys, FORMAT)
-        self.write.deletes += staged.keys
+        self.write.expected |= dict.fromkeys(staged.keys + staged.log_keys, FORMAT)
+        self.write.deletes += staged.keys + staged.log_keys
+
+    def _part(self, part: int) -> dict[bytes, bytes]:
+        if part == LAST_PART:  # followers read only that record
+            self._replaced += self._staged.log_names
+        return super()._part(part)
 
     def _write_block(self, number: int, old_tag: bytes) -> bytes:
         if self._staged.has(number) and self._late.get(number) is None:

@@ -197,6 +197,7 @@ class Workspace:
             return False
         self.finish_queries()
         schema = self.planner.schema
+        left_count = max(len(self.log), following.FOREIGN_COUNT_MIN)
         try:
             with (
                 contextlib.suppress(following.MissingLogError, RowDiffersError, apsw.ConstraintError, apsw.SQLError),
@@ -204,15 +205,26 @@ class Workspace:
             ):
                 for _, changes in following.commits_between(self.session, self.head.sequence, head.sequence):
                     tables = {one.table: None for one in changes}
-                    if self.uses_own_words(schema, tables) or self._has_shadow_rows(tables):
+                    left_count -= len(changes)
+                    if left_count < 0 or self.uses_own_words(schema, tables) or self._has_shadow_rows(tables):
                         return False
                     replay(self.engine, schema, changes)
                 marks.hit("sql: a long transaction followed other commits")
+                self._advance_savepoints(head)
                 self.head = head
         finally:
             if self.head is not head:  # SQLite has a part of these commits
                 self.reset()
         return self.head is head
+
+    def _advance_savepoints(self, head: Head) -> None:
+        """Set the savepoints without later changes again, so that a rollback to them keeps the followed commits."""
+        numbers = [number for number, one in enumerate(self.savepoints) if one.length == len(self.log)]
+        if numbers and not self.temporary.has_changes:
+            self.run(f"RELEASE q{numbers[0]}")
+            for number in numbers:
+                self.run(f"SAVEPOINT q{number}")
+                self.savepoints[number] = LogMark(len(self.log), head)
 
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
         """Like `rebase`, but keep the earlier pages. An error changes nothing."""

@@ -203,9 +203,10 @@ class LockingStatement:
     # -- large runs --------
 
     def _following(self, run: StatementRun) -> messages.Keys:
-        """Return the lock FOLLOW if the log is getting long."""
-        if self._may_move and len(self._space.log) + len(run.changes) >= following.ROW_COUNT_MIN:
-            return {messages.FOLLOW: messages.SHARE}
+        """Return the keys of a follower if the log is getting long."""
+        row_count = len(self._space.log) + len(run.changes)
+        if self._may_move and row_count >= following.ROW_COUNT_MIN:
+            return following.keys_of_follower(row_count)
         return {}
 
     def _maybe_lock_large(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
