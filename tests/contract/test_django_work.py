@@ -89,6 +89,25 @@ def test_an_unknown_runner_gets_real_queues_only_with_real_rows(shared_cluster, 
     assert run_script(project, code) == ["test_app", "app", "test_app"]
 
 
+@pytest.mark.parametrize(
+    ("arguments", "imports"), [(["-m", "django", "shell", "-v0"], "pytest, django.test.runner"), (["-i"], "os")]
+)
+def test_a_shell_has_real_queues_before_its_first_query(shared_cluster, tmp_path, arguments, imports):
+    project = Project(PROBE, "worker_settings", f"{shared_cluster.url}/app", tmp_path)
+    del project.environment["PYTEST_CURRENT_TEST"]
+    script = tmp_path / "typed"
+    script.write_text(
+        f"import django.test.utils, {imports}; django.setup(); django.test.utils.setup_test_environment()\n"
+        "from probe import tasks; print(tasks.echo.get_backend().location.name)\n"
+    )
+
+    with script.open() as lines:
+        command = [sys.executable, *arguments]
+        name = subprocess.check_output(command, stdin=lines, cwd=PROBE, env=project.environment, timeout=300)
+
+    assert name == b"app\n"
+
+
 @pytest.mark.parametrize(("login", "user"), [("", "web"), ("web:secret@", "other")])
 def test_site_and_worker_have_one_login(shared_cluster, quorate_command, tmp_path, login, user):
     done = quorate_command("users", "set", "--at", shared_cluster.at, "web", ">secret", "on", "+@all", "~*")

@@ -212,19 +212,32 @@ def _is_testing() -> bool:
     """Return whether tests run. Their runner calls `setup_test_environment`, and may need no database.
 
     Django's tutorial makes that call in a shell too. There the rows stay real, so their tasks must stay real as well.
-    That needs evidence: the command `shell`, or an open connection to a real database. Any sign of tests overrules it.
+    That needs evidence: a shell, or an open connection to a real database. Any sign of tests overrules it.
     """
     if not internals.has_test_environment():
         return False
-    has_runner = "django.test.runner" in sys.modules or "_pytest" in sys.modules
-    if has_runner or any(map(_has_no_real_rows, connections.settings.values())):
+    if _has_test_runner() or any(map(_has_no_real_rows, connections.settings.values())):
         return True
     own = connections.all(initialized_only=True)
     if any("chunked_cursor" in vars(one) for one in own):  # a SimpleTestCase has replaced it, to forbid queries
         return True
-    if "django.core.management.commands.shell" in sys.modules or any(one.connection is not None for one in own):
+    has_prompt = hasattr(sys, "ps1") or "django.core.management.commands.shell" in sys.modules
+    if has_prompt or _is_shell_command() or any(one.connection is not None for one in own):
         _uses_real_rows.set()
     return not _uses_real_rows.is_set()
+
+
+def _is_shell_command() -> bool:
+    return sys.argv[1:2] in (["shell"], ["shell_plus"])
+
+
+def _has_test_runner() -> bool:
+    """Return whether a runner may be at work. In a shell, its modules alone prove nothing: any app may import them."""
+    has_pytest = "_pytest" in sys.modules
+    if _is_shell_command():
+        has_command = "django.core.management.commands.test" in sys.modules
+        return has_command or (has_pytest and "PYTEST_CURRENT_TEST" in os.environ)
+    return has_pytest or "django.test.runner" in sys.modules
 
 
 def _has_no_real_rows(settings: Mapping[str, Any]) -> bool:
