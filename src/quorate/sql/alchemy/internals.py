@@ -119,3 +119,77 @@ def decimal_scale_of(kind: object) -> int:
 def stored_type_of(kind: object, dialect: object) -> Any:
     """Return the type below any variants and decorators."""
     return _private(kind, "_unwrapped_dialect_impl")(dialect)
+
+
+# -- the older dialects --------
+
+
+class ReflectionHooks:
+    """Keeps the dialect for PostgreSQL from reading pg_catalog."""
+
+    list_enums: Callable[..., list[dict[str, Any]]]
+
+    def _get_default_schema_name(self, connection: Any) -> str:
+        return "public"
+
+    def _load_enums(self, *args: Any, **options: Any) -> Any:
+        return self.list_enums(*args, **options)
+
+    def _load_domains(self, *_args: Any, **_options: Any) -> Any:
+        return []
+
+    _get_foreign_table_names = _load_domains
+
+
+class QmarkHooks(PGCompiler):
+    """Doubles a question mark that is an operator."""
+
+    def _generate_generic_binary(self, binary: Any, opstring: str, *others: Any, **options: Any) -> str:
+        return super()._generate_generic_binary(binary, opstring.replace("?", "??"), *others, **options)
+
+
+class FileHooks:
+    """Tells the dialect for SQLite that no URL means a database in memory."""
+
+    @classmethod
+    def _is_url_file_db(cls, url: sqlalchemy.URL) -> bool:
+        return True
+
+
+def json_deserializer_of(dialect: object) -> Any:
+    """Return that argument of `create_engine`, or None."""
+    return _private(dialect, "_json_deserializer")
+
+
+def operands_of(operation: object) -> tuple[Any, ...]:
+    """Return the operands of an operation, which may have more than two."""
+    return tuple(_private(operation, "_flattened_operator_clauses"))
+
+
+def sort_keys_of(query: object) -> tuple[Any, ...]:
+    """Return the items of ORDER BY."""
+    return tuple(_private(query, "_order_by_clauses"))
+
+
+def is_label_reference(node: object) -> bool:
+    """Return whether an item of ORDER BY wraps a label."""
+    return isinstance(node, _private(sqlalchemy.sql.elements, "_label_reference"))
+
+
+def has_bind_expression(kind: object) -> bool:
+    """Return whether a type puts SQL around its parameters."""
+    return bool(_private(kind, "_has_bind_expression"))
+
+
+def clone_of(node: object) -> Any:
+    """Return a shallow copy of an expression."""
+    return _private(node, "_clone")()
+
+
+def with_changed_values(clause: object, change: Callable[[Any], Any]) -> Any:
+    """Return a copy of an INSERT, an UPDATE or a DO UPDATE, with a function applied to what it assigns."""
+    _private(sqlalchemy.Update, "_values")
+    changed = object.__new__(type(clause))
+    names = {"_values", "_ordered_values", "update_values_to_set"} & vars(clause).keys()
+    vars(changed).update(vars(clause), **{name: change(getattr(clause, name)) for name in names})
+    return changed

@@ -30,10 +30,11 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler
 from sqlalchemy.sql import operators
-from sqlalchemy.sql.elements import _label_reference
+from sqlalchemy.types import NullType
 
 from quorate.sql import _decimal_formulas as formulas
 from quorate.sql._decimal_formulas import Amount, Fragment
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older.transactions import FOR_UPDATE
 
 _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", operators.mul: "*", operators.truediv: "/",
@@ -64,9 +65,10 @@ class _Arithmetic(Enum):
 
 def _type_of(node: Any) -> Any:
     """Return the type of an expression. SQLAlchemy knows none for some functions."""
-    if node.type._isnull and getattr(node, "name", "") in ("avg", "round", "abs") and getattr(node, "_has_args", False):
+    is_untyped = isinstance(node.type, NullType)
+    if is_untyped and getattr(node, "name", "") in ("avg", "round", "abs") and len(getattr(node, "clauses", ())):
         return _type_of(node.clauses.clauses[0])
-    if node.type._isnull and _operation_of(_bare(node)):
+    if is_untyped and _operation_of(_bare(node)):
         return Numeric()
     return getattr(node.type, "impl_instance", node.type)
 
@@ -84,7 +86,7 @@ def _bare(node: Any) -> Any:
 
 def _operation_of(node: Any) -> str | None:
     sign = _SIGNS.get(getattr(node, "operator", None))
-    return sign if sign and _are_decimals(*node._flattened_operator_clauses) else None
+    return sign if sign and _are_decimals(*internals.operands_of(node)) else None
 
 
 def _is_call(node: Any, *names: str) -> bool:
@@ -98,7 +100,7 @@ def _additions_in(node: Any) -> int | None:
         return 0
     if getattr(node, "operator", None) not in (operators.add, operators.sub, operators.mul, operators.truediv):
         return None
-    counts: list[Any] = [_additions_in(one) for one in node._flattened_operator_clauses]
+    counts: list[Any] = [_additions_in(one) for one in internals.operands_of(node)]
     if None in counts:
         return None
     if node.operator in (operators.add, operators.sub):
@@ -124,7 +126,7 @@ def _places_of(node: Any) -> int | None:
     if isinstance(node, BindParameter):
         return len(f"{Decimal(str(node.value or 0)):f}".partition(".")[2])
     if sign := _SIGNS.get(getattr(node, "operator", None)):
-        places: list[Any] = list(map(_places_of, node._flattened_operator_clauses))
+        places: list[Any] = list(map(_places_of, internals.operands_of(node)))
         return None if None in places or sign == "/" else sum(places) if sign == "*" else max(places)
     if alternatives := _alternatives(node):
         counts: list[Any] = [_places_of(one) for one in alternatives]
@@ -145,10 +147,7 @@ def _fitted(table: Any, values: Any) -> Any:
 
 
 def _with_fitted_values(clause: Any, table: Any) -> Any:
-    changed = object.__new__(type(clause))
-    names = {"_values", "_ordered_values", "update_values_to_set"} & vars(clause).keys()
-    vars(changed).update(vars(clause), **{name: _fitted(table, getattr(clause, name)) for name in names})
-    return changed
+    return internals.with_changed_values(clause, lambda values: _fitted(table, values))
 
 
 class OldCompiler(SQLiteCompiler):
@@ -183,7 +182,7 @@ class OldCompiler(SQLiteCompiler):
             operation: str | None = "round"
             operands = [one.self_group() for one in (*inner.clauses, literal_column("0"))][:2]
         elif operation := _operation_of(inner):
-            operands = inner._flattened_operator_clauses
+            operands = internals.operands_of(inner)
         if operation is None:
             text = Fragment(self.process(node, **options))
             return Amount(text, text, may_be_endless=not isinstance(inner, ColumnClause | BindParameter))
@@ -239,10 +238,8 @@ class OldCompiler(SQLiteCompiler):
         if not all(isinstance(one, BindParameter) and isinstance(_type_of(one), DateTime | Time) for one in bounds):
             return None
         texts = [self.process(one, **options) for one in (comparison.left, *bounds)]
-        if (
-            bounds[0].expanding and bounds[0].type.dialect_impl(self.dialect)._has_bind_expression
-        ):  # it has its own form
-            return None
+        if bounds[0].expanding and internals.has_bind_expression(bounds[0].type.dialect_impl(self.dialect)):
+            return None  # it has its own form
         return template.format(*texts, short=texts[1].removesuffix("])") + _EACH_SHORTENED)
 
     def visit_binary(self, binary: Any, **options: Any) -> Any:  # type: ignore[override]
@@ -259,15 +256,15 @@ class OldCompiler(SQLiteCompiler):
 
     def order_by_clause(self, select: Any, **options: Any) -> Any:
         """Return ORDER BY. Floats can order the last key, so that an index serves it: they differ only about ties."""
-        if not select._order_by_clauses:  # a compound query asks in any case
+        if not internals.sort_keys_of(select):  # a compound query asks in any case
             return ""
-        *others, last = select._order_by_clauses
+        *others, last = internals.sort_keys_of(select)
         key = last
-        while isinstance(key, UnaryExpression | _label_reference | Grouping | Label):
+        while isinstance(key, UnaryExpression | Grouping | Label) or internals.is_label_reference(key):
             key = key.element
         if not isinstance(select, Select) or not _operation_of(key) or _additions_in(key) is None:
             return super().order_by_clause(select, **options)  # type: ignore[no-untyped-call]
-        if isinstance(last, _label_reference):
+        if internals.is_label_reference(last):
             last = last.element
         texts = [self.process(one, **options) for one in others]
         texts.append(self.process(last, **options | {"in_floats": True}))
@@ -291,7 +288,7 @@ class OldCompiler(SQLiteCompiler):
             if filtered is not function:
                 text += f" FILTER (WHERE {self.process(filtered.criterion, **options)})"
             if node is not filtered:
-                window = node._clone()
+                window = internals.clone_of(node)
                 window.element = literal_column(text)
                 text = self.process(window, **options)
             return Fragment(text)

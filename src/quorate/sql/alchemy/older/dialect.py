@@ -10,6 +10,7 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionConte
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
 from quorate.sql._old_durations import refuse_upgraded
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.older.compilers import OldCompiler, OldSchemaCompiler
 from quorate.sql.alchemy.older.engines import DbapiDialect
@@ -17,6 +18,8 @@ from quorate.sql.alchemy.older.rebuilds import Rebuilds
 from quorate.sql.alchemy.older.transactions import LEVELS, prepare_for
 
 _REMEDY: Final = "use a URL that begins with quorate://"
+
+internals.require_overridden(internals.FileHooks, SQLiteDialect_pysqlite)
 
 
 class _OldContext(SQLiteExecutionContext):
@@ -34,7 +37,7 @@ class _OldContext(SQLiteExecutionContext):
         return convert
 
 
-class Dialect(DbapiDialect, SQLiteDialect_pysqlite):
+class Dialect(DbapiDialect, internals.FileHooks, SQLiteDialect_pysqlite):
     """Connects with `quorate.sql.open`. `connect_args` may give its `source` and `name` instead of the URL."""
 
     supports_statement_cache = True
@@ -50,10 +53,6 @@ class Dialect(DbapiDialect, SQLiteDialect_pysqlite):
     def get_async_dialect_cls(cls, url: URL) -> Any:
         """Make the same URL work with `create_async_engine`."""
         return AsyncDialect
-
-    @classmethod
-    def _is_url_file_db(cls, url: URL) -> bool:
-        return True
 
     def _check_kind(self, database: Any) -> None:
         if database.isolation is not None:
@@ -86,7 +85,7 @@ class Dialect(DbapiDialect, SQLiteDialect_pysqlite):
 
 class _ExecutionContext(_OldContext):
     def create_server_side_cursor(self) -> Any:
-        return self._dbapi_connection.cursor(server_side=True)
+        return self.root_connection.connection.cursor(server_side=True)
 
 
 class AsyncDialect(AsyncQuorateDialect, Dialect):

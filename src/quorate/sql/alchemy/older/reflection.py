@@ -4,15 +4,19 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from sqlalchemy import exc
+from sqlalchemy.dialects.postgresql.base import PGDialect
 from sqlalchemy.engine import ObjectKind, ObjectScope
 from sqlalchemy.engine.reflection import cache
 
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older import descriptions
 from quorate.sql.typed.connection_functions import table_of_ids
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sqlcore import folded
+
+internals.require_overridden(internals.ReflectionHooks, PGDialect)
 
 
 class _Contents(NamedTuple):
@@ -63,7 +67,7 @@ def _describer(describe: Callable[[TableDefinition], Any]) -> Any:
     return described
 
 
-class CatalogReflection:
+class CatalogReflection(internals.ReflectionHooks):
     """The methods of a dialect that `Inspector` calls."""
 
     _ask: Callable[..., Any]
@@ -73,7 +77,6 @@ class CatalogReflection:
     get_view_names = _lister(ObjectKind.VIEW, ObjectScope.DEFAULT)
     get_temp_view_names = _lister(ObjectKind.VIEW, ObjectScope.TEMPORARY)
     get_materialized_view_names = _lister(ObjectKind.MATERIALIZED_VIEW, ObjectScope.DEFAULT)
-    _get_foreign_table_names = _load_domains = _lister(ObjectKind(0), ObjectScope.DEFAULT)
     get_multi_columns = _describer(descriptions.columns)
     get_multi_pk_constraint = _describer(descriptions.primary_key)
     get_multi_foreign_keys = _describer(descriptions.foreign_keys)
@@ -82,9 +85,6 @@ class CatalogReflection:
     get_multi_indexes = _describer(descriptions.indexes)
     get_multi_table_comment = _describer(lambda table: {"text": table.comment or None})
     get_multi_table_options = _describer(lambda _: {})
-
-    def _get_default_schema_name(self, connection: Any) -> str:
-        return "public"
 
     def get_schema_names(self, connection: Any, **_: Any) -> list[str]:
         """Return the only schema."""
@@ -133,6 +133,7 @@ class CatalogReflection:
         return type_name in _contents(self, connection, schema).catalog.enums()
 
     @cache
-    def _load_enums(self, connection: Any, schema: str | None = None, **_: Any) -> list[dict[str, Any]]:
+    def list_enums(self, connection: Any, schema: str | None = None, **_: Any) -> list[dict[str, Any]]:
+        """Return the enum types."""
         enums = sorted(_contents(self, connection, schema).catalog.enums().items())
         return [{"name": name, "schema": "public", "visible": True, "labels": list(labels)} for name, labels in enums]

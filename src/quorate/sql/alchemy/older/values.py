@@ -7,15 +7,15 @@ from sqlalchemy import types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql.base import PGDialect, PGExecutionContext
 
+from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.compilers import NUMBER_TYPES, StatementCompiler
 from quorate.sqlvalues import array_text
 
+internals.require_overridden(internals.QmarkHooks, StatementCompiler)
 
-class QmarkCompiler(StatementCompiler):
-    """Doubles a question mark that is an operator."""
 
-    def _generate_generic_binary(self, binary: Any, opstring: str, *others: Any, **options: Any) -> str:
-        return super()._generate_generic_binary(binary, opstring.replace("?", "??"), *others, **options)
+class QmarkCompiler(internals.QmarkHooks, StatementCompiler):
+    """Has question marks for parameters."""
 
 
 class ResultContext(PGExecutionContext):
@@ -26,7 +26,7 @@ class ResultContext(PGExecutionContext):
         convert = super().get_result_processor(type_, colname, coltype)
         if not str(coltype).startswith("json"):
             return convert
-        loads = self.dialect._json_deserializer or json.loads
+        loads = internals.json_deserializer_of(self.dialect) or json.loads
 
         def decoded(text: Any) -> Any:
             (value,) = array_text.mapped(loads, [text])
@@ -36,7 +36,7 @@ class ResultContext(PGExecutionContext):
 
     def create_server_side_cursor(self) -> Any:
         """Return a cursor that streams. Only the asynchronous dialect asks, because the other one always streams."""
-        return self._dbapi_connection.cursor(server_side=True)
+        return self.root_connection.connection.cursor(server_side=True)
 
 
 class _Decoded:
