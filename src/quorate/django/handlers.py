@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar, cast
 from django.db import close_old_connections, connections, transaction
 
 from quorate.django import internals
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.tickets.blocks import block_on_postgresql, is_in_transaction
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, running_loop, tickets
@@ -59,6 +60,32 @@ def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Call
     return call
 
 
+class JoiningWrapper(ClusterWrapper):
+    """Can have its connection on the transaction of a handler."""
+
+    _joining = staticmethod(joining)  # for `with_atomic_rows`
+
+    def run_and_clear_commit_hooks(self) -> None:
+        """Call the functions of `on_commit`, or pass them on to the handler's commit."""
+        if self._attempt is None:
+            super().run_and_clear_commit_hooks()
+        elif hooks := internals.swap_commit_hooks(self, []):
+            self._attempt.tx._after_commit += (functools.partial(_run_hooks, self.alias, hooks),)
+
+    def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:  # noqa: FBT001, FBT002
+        """Register a function. After the handler's block, it must still wait for the handler's commit."""
+        if self._is_joined and not self.in_atomic_block:
+            with transaction.atomic(self.alias):
+                super().on_commit(func, robust)
+        else:
+            super().on_commit(func, robust)
+
+    def close(self) -> None:
+        """Close the connection, unless the next query would then leave the handler's transaction."""
+        if self.in_atomic_block or not self._is_joined:
+            super().close()
+
+
 def declared(function: Callable[..., T], using: str | None) -> Callable[..., T]:
     """Return a function with the decorator `exactly_once`."""
     if not callable(function):
@@ -95,7 +122,8 @@ def _declared_block(function: object, block: Any) -> Any:
         return block
     wrapper = transaction.get_connection(block.using)
     source = _source_of(wrapper)
-    if source is None and not hasattr(wrapper, "_joining"):
+    is_joined = isinstance(wrapper, JoiningWrapper) and wrapper._is_joined
+    if source is None and not isinstance(wrapper, JoiningWrapper):
         reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django.postgresql"'
         if wrapper.vendor == "postgresql":
             reason = 'it has no tickets; add "quorate.django" to INSTALLED_APPS, give TASKS a LOCATION, and run migrate'
@@ -103,7 +131,7 @@ def _declared_block(function: object, block: Any) -> Any:
         reason = "its setting AUTOCOMMIT is off"
     elif handler is None or attempt is None or handler.thread_id != threading.get_ident():
         reason = "the function does not run in the thread of a handler that is a plain `def`"
-    elif source is None and not wrapper._is_joined and is_in_transaction(wrapper):
+    elif source is None and not is_joined and is_in_transaction(wrapper):
         reason = "another transaction is open; put exactly_once around it"
     else:
         layers = handler.layers
@@ -118,7 +146,7 @@ def _entered(block: Any) -> Any:
     handler = handler_calls.running.get()
     above = handler.blocks.get(block) if handler else None
     wrapper = transaction.get_connection(block.using)
-    if not hasattr(wrapper, "_joining"):
+    if not isinstance(wrapper, JoiningWrapper):
         is_own = handler is not None and handler.thread_id == threading.get_ident() and running_loop() is None
         if is_own and above is not None and wrapper.settings_dict["AUTOCOMMIT"] and (source := _source_of(wrapper)):
             return block_on_postgresql(source, block, above, is_required=False)
@@ -133,12 +161,14 @@ def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool)
     handler = handler_calls.running.get()
     attempt = attempts.uncommitted()
     wrapper = transaction.get_connection(block.using)
+    if not isinstance(wrapper, JoiningWrapper):
+        with block:
+            yield
+        return
     with contextlib.ExitStack() as joined:
         ending = None
         decorators = []
-        is_outermost = (
-            hasattr(wrapper, "_joining") and wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
-        )
+        is_outermost = wrapper.settings_dict["AUTOCOMMIT"] and not wrapper.in_atomic_block
         if handler and attempt and above is not None and is_outermost and not wrapper._is_joined:
             try:
                 joined.enter_context(_connection_on(attempt, wrapper))
@@ -160,7 +190,7 @@ def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool)
             ending.push(joined.pop_all())
 
 
-def _prepare_commit(wrapper: Any, decorators: list[str]) -> None:
+def _prepare_commit(wrapper: JoiningWrapper, decorators: list[str]) -> None:
     """Raise the error of a deferred constraint where Django would, so that only this block is undone."""
     with wrapper.wrap_database_errors:
         if _joined_sources.may_violate_constraint(wrapper._database):
@@ -174,24 +204,10 @@ def _warn_once(text: str) -> None:
 
 
 @contextlib.contextmanager
-def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None]:
-    def pass_on_hooks() -> None:
-        hooks = internals.swap_commit_hooks(wrapper, [])
-        if hooks:
-            attempt.tx._after_commit += (functools.partial(_run_hooks, wrapper.alias, hooks),)
-
-    def on_commit(*args: object, **options: object) -> None:
-        with contextlib.nullcontext() if wrapper.in_atomic_block else transaction.atomic(wrapper.alias):
-            type(wrapper).on_commit(wrapper, *args, **options)
-
-    def close() -> None:
-        if wrapper.in_atomic_block:  # otherwise the next query would leave the handler's transaction
-            type(wrapper).close(wrapper)
-
-    replaced = {"run_and_clear_commit_hooks": pass_on_hooks, "on_commit": on_commit, "close": close, "_is_joined": True}
+def _connection_on(attempt: attempts.WorkAttempt, wrapper: JoiningWrapper) -> Iterator[None]:
     own = {name: getattr(wrapper, name) for name in internals.CONNECTION_STATE}
     name = (wrapper, wrapper.settings_dict["NAME"])  # `connect` also prepares the wrapper, of which each thread has one
-    vars(wrapper).update(replaced)
+    wrapper._attempt = attempt
     try:
         with _joined_sources.joining(attempt), wrapper.wrap_database_errors:
             if kept := _joined_sources.reuse(attempt, name):
@@ -208,8 +224,7 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: Any) -> Iterator[None
             if connection.in_transaction:  # it was closed inside the block, which must undo its rows
                 connection.rollback()
     finally:
-        for attribute in replaced:
-            delattr(wrapper, attribute)
+        wrapper._attempt = None
         wrapper.after_transaction()
         vars(wrapper).update(own)
 

@@ -17,6 +17,7 @@ from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.backends.ddl_references import Statement
 
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
 CONNECTION_STATE: Final = (
@@ -42,7 +43,8 @@ def _private(owner: object, name: str) -> Any:
     return getattr(owner, name)
 
 
-def _require_overridden(hooks: type, stock: type) -> None:
+def require_overridden(hooks: type, stock: type) -> None:
+    """Check that a class of Django has all private methods that a class of this module overrides."""
     for name in vars(hooks):
         if name.startswith("_") and not name.startswith("__"):
             _private(stock, name)
@@ -160,10 +162,10 @@ class SchemaHooks(BaseDatabaseSchemaEditor):
 
 def require_hooks(operations: type, schema_editor: type) -> None:
     """Check that Django's classes for PostgreSQL, and their bases, have all methods that this module overrides."""
-    _require_overridden(OperationHooks, operations)
-    _require_overridden(SchemaHooks, schema_editor)
-    _require_overridden(TransactionHooks, BaseDatabaseWrapper)
-    _require_overridden(CreationHooks, BaseDatabaseCreation)
+    require_overridden(OperationHooks, operations)
+    require_overridden(SchemaHooks, schema_editor)
+    require_overridden(TransactionHooks, BaseDatabaseWrapper)
+    require_overridden(CreationHooks, BaseDatabaseCreation)
 
 
 def run_forward_sql(operation: Any, editor: object) -> None:
@@ -218,3 +220,39 @@ def set_return_value(result: object, value: object) -> None:
     """Complete a `TaskResult`, which is frozen."""
     _private(result, "_return_value")
     object.__setattr__(result, "_return_value", value)
+
+
+# -- the older engines --------
+
+
+class AutocommitHooks(BaseDatabaseWrapper):
+    """For a connection with the interface of `sqlite3`."""
+
+    switch_autocommit: Callable[..., None]
+    begin_block: Callable[[], None]
+
+    def _set_autocommit(self, autocommit: bool) -> None:  # noqa: FBT001
+        self.switch_autocommit(is_on=autocommit)
+
+    def _start_transaction_under_autocommit(self) -> None:
+        self.begin_block()
+
+
+class RebuildHooks:
+    """For Django's schema editor for SQLite. Each method of ours gets Django's own as its first argument."""
+
+    unique_clause: Callable[..., object]
+    unique_statement: Callable[..., Statement]
+    rebuild: Callable[..., None]
+
+    def _unique_sql(self, *args: object, **options: object) -> object:
+        return self.unique_clause(_private(super(), "_unique_sql"), *args, **options)
+
+    def _create_unique_sql(self, *args: object, **options: object) -> Statement:
+        return self.unique_statement(_private(super(), "_create_unique_sql"), *args, **options)
+
+    def _remake_table(self, *args: object, **options: object) -> None:
+        self.rebuild(_private(super(), "_remake_table"), *args, **options)
+
+    create_unique = _create_unique_sql
+    remake_table = _remake_table

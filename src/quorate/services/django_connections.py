@@ -23,12 +23,13 @@ def _of_thread() -> list[Any]:
 
 
 def like_a_request(function: Callable[..., T], *args: object) -> T:
-    """Call a function that has its thread alone."""
-    _close_old(_of_thread())
+    """Call a function that has its thread alone. A transaction that is already open belongs to a test, and stays."""
+    of_tests = [connection for connection in _of_thread() if connection.in_atomic_block]
+    _close_old(_outside_of_blocks())
     try:
         return function(*args)
     finally:
-        _close_old(_of_thread())
+        _close_old([connection for connection in _of_thread() if connection not in of_tests])
 
 
 def is_shared(executor: object) -> bool:
@@ -57,13 +58,13 @@ def leave_shared_thread(attempt: object) -> None:
 
 
 def _outside_of_blocks() -> list[Any]:
-    """Leave out an open transaction in the shared thread. It belongs to other code, such as a test."""
+    """Leave out an open transaction. It belongs to other code, such as a test."""
     return [connection for connection in _of_thread() if not connection.in_atomic_block]
 
 
 def _close_old(connections: list[Any]) -> None:
     for connection in connections:
-        if any(block._from_testcase for block in connection.atomic_blocks):
+        if connection.in_atomic_block and connection.allow_thread_sharing:
             continue  # a test shares it with this thread, and would lose its rows
         connection.queries_log.clear()
         connection.close_if_unusable_or_obsolete()

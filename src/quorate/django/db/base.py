@@ -10,10 +10,12 @@ from django.db.models.expressions import Col
 from django.utils.asyncio import async_unsafe
 
 import quorate.sql
+from quorate.django.cluster_wrapper import ClusterWrapper, options_in
 from quorate.django.db import deferred_keys
 from quorate.django.db.schema import DatabaseSchemaEditor
 from quorate.django.locations import database_url
-from quorate.django.postgresql.wrappers import ClusterWrapper, options_in
+from quorate.django.postgresql.client import DatabaseClient
+from quorate.django.postgresql.creation import DatabaseCreation
 from quorate.kernel.errors import UsageError
 from quorate.sql import _old_durations, dbapi
 from quorate.sqlcore import Tokens, quoted
@@ -105,13 +107,14 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
     """A connection to a database in a cluster. Its `vendor` stays "sqlite", which selects the dialect."""
 
     Database = dbapi
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
     features_class = DatabaseFeatures
     introspection_class = _Introspection
     ops_class = _Operations
     SchemaEditorClass = DatabaseSchemaEditor
     transaction_mode: str | None
-    # A block that begins by reading could not write once another one has committed. So blocks take turns.
-    _default_transaction_mode: str | None = "IMMEDIATE"
+    init_commands: list[str]
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -128,16 +131,15 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
         """Return the keywords of `quorate.sql.open`."""
         params: dict[str, Any] = super().get_connection_params()
         del params["database"], params["uri"]
-        self.transaction_mode = self.transaction_mode or self._default_transaction_mode
+        # A block that begins by reading could not write once another one has committed. So blocks take turns.
+        self.transaction_mode = self.transaction_mode or "IMMEDIATE"
         try:
-            return self._keywords_of(options_in(database_url(self.settings_dict)), params)
+            params = {"timeout": _TIMEOUT_S, **options_in(database_url(self.settings_dict)), **params}
+            if "isolation" in params:
+                raise UsageError('an isolation level needs "ENGINE": "quorate.django.postgresql"')
         except UsageError as cause:
             raise ImproperlyConfigured(f"DATABASES[{self.alias!r}] is invalid: {cause}") from None
-
-    def _keywords_of(self, in_url: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
-        if "isolation" in in_url | given:
-            raise UsageError('an isolation level needs "ENGINE": "quorate.django.postgresql"')
-        return {"timeout": _TIMEOUT_S, **in_url, **given}
+        return params
 
     @async_unsafe  # type: ignore[untyped-decorator]
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:

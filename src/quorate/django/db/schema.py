@@ -6,6 +6,7 @@ indexes and triggers that SQL has made, and fails if a view reads the table.
 
 import logging
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 from django.db import NotSupportedError, OperationalError, models, transaction
@@ -13,6 +14,7 @@ from django.db.backends.ddl_references import Columns, Statement
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.backends.utils import strip_quotes
 
+from quorate.django import internals
 from quorate.django.db import deferred_keys
 from quorate.sqlcore import folded
 
@@ -23,6 +25,8 @@ _AUTOMATIC: Final = re.compile(
     r'CREATE (UNIQUE )?INDEX "[^"]+_[0-9a-f]{8}(_uniq|_idx)?" ON "[^"]+" \(("[^"]+"(, )?)+\)'
 )
 
+internals.require_overridden(internals.RebuildHooks, sqlite.DatabaseSchemaEditor)
+
 
 def has_options_of_postgresql(constraint: Any) -> bool:
     """Return whether Django's own backend for SQLite leaves a unique constraint out."""
@@ -31,21 +35,25 @@ def has_options_of_postgresql(constraint: Any) -> bool:
     )
 
 
-class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
+class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
     """See the module."""
 
-    def _unique_sql(self, model: Any, fields: Any, name: str, **options: Any) -> Any:
+    def unique_clause(self, usual: Callable[..., object], model: Any, fields: Any, name: str, **options: Any) -> object:
+        """Return the part of CREATE TABLE for a unique constraint, or None if it needs a statement."""
         if options.get("deferrable") or options.get("include") or options.get("nulls_distinct") is not None:
-            self.deferred_sql.append(self._create_unique_sql(model, fields, name, **options))
+            self.deferred_sql.append(self.create_unique(model, fields, name, **options))
             return None
-        return super()._unique_sql(model, fields, name, **options)
+        return usual(model, fields, name, **options)
 
-    def _create_unique_sql(self, model: Any, fields: Any, name: str | None = None, **options: Any) -> Any:
+    def unique_statement(
+        self, usual: Callable[..., Any], model: Any, fields: Any, name: str | None = None, **options: Any
+    ) -> Any:
+        """Return the statement that creates a unique constraint."""
         deferrable, nulls_distinct, _ = (options.pop(key, None) for key in ("deferrable", "nulls_distinct", "include"))
         columns = Columns(model._meta.db_table, [field.column for field in fields], self.quote_name)
         if nulls_distinct is False:
             options["expressions"], fields = _with_equal_nulls(fields, options.get("expressions")), []
-        statement = super()._create_unique_sql(model, fields, name, **options)
+        statement = usual(model, fields, name, **options)
         if deferrable:
             statement.parts |= {
                 "key": columns,
@@ -100,7 +108,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             ]
             if not str(error).startswith(tuple(users)):
                 raise
-            self._remake_table(model, delete_field=field)
+            self.remake_table(model, delete_field=field)
 
     def _parts_of(self, model: Any) -> set[tuple[str, str]]:
         """Return kind and name of the indexes and triggers that are dropped with a table."""
@@ -108,11 +116,17 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             query = "SELECT type, name FROM sqlite_schema WHERE tbl_name = %s COLLATE NOCASE"
             return set(cursor.execute(query, [strip_quotes(model._meta.db_table)]).fetchall())
 
-    def _remake_table(
-        self, model: Any, create_field: Any = None, delete_field: Any = None, alter_fields: Any = None
+    def rebuild(
+        self,
+        usual: Callable[..., None],
+        model: Any,
+        create_field: Any = None,
+        delete_field: Any = None,
+        alter_fields: Any = None,
     ) -> None:
+        """Make a table again, with what SQL has added to it."""
         if self.collect_sql or not self._made_by_sql(model):
-            super()._remake_table(model, create_field, delete_field, alter_fields)
+            usual(model, create_field, delete_field, alter_fields)
             return
         renames = {old.column: new.column for old, new in alter_fields or () if old.column != new.column}
         renames |= {delete_field.column: _REMOVED} if delete_field else {}
@@ -130,7 +144,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
                 if _REMOVED in text and kind == "trigger":
                     _log.warning("the trigger %r is dropped with the column %r", name, delete_field.column)
                 self.execute(f"DROP {kind} IF EXISTS {self.quote_name(name)}", None)
-            super()._remake_table(model, create_field, delete_field, alter_fields)
+            usual(model, create_field, delete_field, alter_fields)
             survivors = self.connection._survivors | {
                 (kind, folded(name)) for kind, name, _ in kept if (kind, name) in own
             }

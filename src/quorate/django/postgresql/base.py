@@ -20,11 +20,12 @@ from psycopg.types.string import TextLoader
 
 from quorate.api import parse_isolation
 from quorate.django import internals
+from quorate.django.cluster_wrapper import options_in
 from quorate.django.locations import database_url
 from quorate.django.postgresql.features import TypedFeatures
 from quorate.django.postgresql.operations import TypedOperations
 from quorate.django.postgresql.schema import TypedSchemaEditor
-from quorate.django.postgresql.wrappers import TypedWrapper, options_in
+from quorate.django.postgresql.wrappers import TypedWrapper
 from quorate.kernel.errors import UsageError
 from quorate.sql.pgapi.connection import PgConnection, connect
 from quorate.sql.pgapi.cursor import PgClientCursor

@@ -11,8 +11,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.crypto import get_random_string
 
 from quorate.client import Transaction
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import Location, locate_service
-from quorate.django.postgresql.wrappers import ClusterWrapper
 from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
 from quorate.django.tasks.history import EndState, list_ended, position_of
 from quorate.django.tasks.records import (

@@ -14,7 +14,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.utils.module_loading import import_string
 
 from quorate.client import Database
-from quorate.django.handlers import watch_blocks
+from quorate.django.handlers import JoiningWrapper, watch_blocks
 from quorate.django.locations import Location, _is_testing, locate_project
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.kernel.errors import UsageError
@@ -161,7 +161,7 @@ def declare_sources() -> list[DjangoSource]:
         if tickets.source_named(alias) or not router.allow_migrate(alias, "quorate", model_name="ticket"):
             continue
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
-            is_moved = hasattr(connections[alias], "_joining")
+            is_moved = isinstance(connections[alias], JoiningWrapper)
             if is_moved or connections[alias].vendor == "postgresql":
                 declared.append(DjangoSource(alias, is_postgresql=not is_moved))
     tickets.registry.sources += declared

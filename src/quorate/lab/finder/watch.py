@@ -109,8 +109,10 @@ class Watch(Numbering):
         if self._has_effect:
             seen.outside_effect = "an earlier request of the test uses the network or a child process"
         if has_django():
+            from quorate.django.internals import is_in_test_case
+
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
-            seen.is_flushed = not any(block._from_testcase for one in wrappers for block in one.atomic_blocks)
+            seen.is_flushed = not any(map(is_in_test_case, wrappers))
         self._current = seen
         try:
             yield

@@ -33,13 +33,15 @@ def refuse_uncommitted(writers: set[int]) -> None:
 
 def _advice(connection: object) -> str:
     wrappers = sys.modules["django.db"].connections.all() if has_django() else ()
-    blocks = [block for one in wrappers if one.connection is connection for block in one.atomic_blocks]
-    if not blocks:
+    in_blocks = [one for one in wrappers if one.connection is connection and one.in_atomic_block]
+    if not in_blocks:
         return (
             f"commit them before {own_place()}, as with session.commit(); "
             "if a fixture binds the session to a connection in a transaction, bind it to the engine instead"
         )
-    if blocks[0]._from_testcase:
+    from quorate.django.internals import is_in_test_case
+
+    if is_in_test_case(in_blocks[0]):
         for frame, _ in traceback.walk_stack(sys._getframe()):
             if issubclass(case := type(frame.f_locals.get("self")), sys.modules["django.test"].TestCase):
                 return _advice_for_class(case)
