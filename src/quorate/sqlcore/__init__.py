@@ -38,6 +38,7 @@ from quorate.sqlcore.lexer import (
     lex,
 )
 from quorate.sqlcore.listing import database_sizes
+from quorate.sqlcore.listings import SchemaEntry, SchemaListing
 from quorate.sqlcore.row_log import (
     ROW_LOGS,
     RowChange,
@@ -60,7 +61,6 @@ from quorate.sqlcore.schema import (
     ColumnFacts,
     ForeignKey,
     Schema,
-    SchemaEntry,
     TableFacts,
     pragma_rows,
 )

@@ -10,6 +10,7 @@ import apsw
 
 from quorate.sqlcore.exclusions import EXCLUSION_PREFIX, Exclusion, exclusion_of
 from quorate.sqlcore.formats import GUARD_PREFIX
+from quorate.sqlcore.listings import SchemaListing
 from quorate.sqlcore.tokens import Tokens, folded, quoted
 
 ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
@@ -20,16 +21,6 @@ _SHADOW_ENDS: Final = frozenset("config content data docsize idx node parent row
 _VIRTUAL, _STORED = 2, 3
 # SQLite calls a function for each of these operators, by its last token.
 _OPERATORS: Final = {">": ("->", "->>"), **{word: (word,) for word in ("like", "glob", "regexp", "match")}}
-
-
-class SchemaEntry(NamedTuple):
-    """A row of `sqlite_schema`."""
-
-    kind: str
-    name: str
-    table: str
-    root_page: int
-    sql: str
 
 
 class ColumnFacts(NamedTuple):
@@ -104,13 +95,12 @@ class TableFacts:
 class Schema:
     """Reads the facts when they are first needed. Any thread may ask, with an engine that shows this schema."""
 
-    def __init__(self, engine: apsw.Connection, database: str = "main") -> None:
+    def __init__(self, engine: apsw.Connection, database: str = "main", listing: SchemaListing | None = None) -> None:
         self.database = database
-        query = f"SELECT type, name, tbl_name, rootpage, coalesce(sql, '') FROM {database}.sqlite_schema"
-        entries = [SchemaEntry(*row) for row in engine.execute(query)]
-        self.triggers = [entry for entry in entries if entry.kind == "trigger"]
+        self.listing = listing or SchemaListing.read(engine, database)
+        self.triggers = [entry for entry in self.listing.special.values() if entry.kind == "trigger"]
         # Tables, views and indexes, by their folded names.
-        self.entries = {folded(entry.name): entry for entry in entries if entry.kind != "trigger"}
+        self.entries = self.listing.by_name
         self._tables: dict[str, TableFacts] = {}
 
     def stored_table(self, name: str) -> str | None:
@@ -155,9 +145,7 @@ class Schema:
         alias = None if has_key_index else next((column for column in columns if column.key_rank), None)
         free_names = [one for one in ROWID_NAMES if all(folded(column.name) != one for column in columns)]
         identity = tuple(quoted(one.name) for one in ([alias] if alias else primary_key)) or tuple(free_names[:1])
-        # Quotes in a name are doubled in the text of a definition.
-        mention = folded(name) if name.isidentifier() else ""
-        children = [one.name for one in self.entries.values() if one.kind == "table" and mention in folded(one.sql)]
+        children = [one.name for one in self.listing.mentioning(name, "table")]
         triggers = [one for one in self.triggers if folded(one.table) == folded(name)]
         return TableFacts(
             name,

@@ -16,6 +16,7 @@ from typing import Final
 
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
+from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
@@ -43,6 +44,7 @@ def commit(tx: RowTransaction) -> None:
     if suits_node(tx) and commit_on_node(tx, session.runner.run(_as_attachment(tx)) if tx.steps else b""):
         tx.holder = None
         return
+    listing = known_listing(space)
     for left_count in reversed(range(ATTEMPT_COUNT_MAX)):
         version = build(tx)()
         try:
@@ -53,6 +55,11 @@ def commit(tx: RowTransaction) -> None:
                 raise
     if tx.branch is not None:
         space.file.keep_schema(version.head)
+        # After a replay, the modules of virtual tables have to drop their caches.
+        if tx.branch.applied == tx.branch.origin.sequence and not space.replayed_count:
+            space.file.keep_content(version.head)
+        if listing is not None and space.has_definitions:
+            session.store.listing = (version.head.schema, listing)
     session.store.latest = (version.head, session.store.presence.now())
     session.store.note_commit(session.runner.call_soon)
 

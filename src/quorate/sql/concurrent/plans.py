@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
 import apsw
@@ -100,16 +101,19 @@ def _parameters(text: str) -> list[str]:
 class Planner:
     """The plans for one version of a schema. All connections of a client share it; each passes its own engine."""
 
-    def __init__(self, engine: apsw.Connection) -> None:
-        self.schema = Schema(engine)
+    def __init__(self, schema: Schema) -> None:
+        self.schema = schema
         self.keys = RowKeys(self.schema)
         # Table → the id after the last one that this client has got.
         self.likely_ids: dict[str, int] = {}
         # The tables for which that guess has been wrong, because other clients insert too.
         self.contended_tables: set[str] = set()
-        self._by_root = {one.root_page: one.table for one in self.schema.entries.values()}
         self._known: dict[tuple[str, bool | None], Plan] = {}
         self._known_length = 0
+
+    @cached_property
+    def _by_root(self) -> dict[int, str]:
+        return {one.root_page: one.table for one in self.schema.entries.values()}
 
     def without_plans(self) -> "Planner":
         """Return one for a connection with temporary tables, on which a text may mean something else."""

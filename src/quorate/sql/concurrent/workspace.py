@@ -16,6 +16,7 @@ from quorate.kernel import marks
 from quorate.sql.concurrent import following
 from quorate.sql.concurrent.cached_ids import CachedIds
 from quorate.sql.concurrent.deferrals import Deferrals
+from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.recorder import Recorder
@@ -32,6 +33,7 @@ from quorate.sqlcore import (
     RowChange,
     RowDiffersError,
     Schema,
+    SchemaListing,
     View,
     broken_reference,
     conflicts_of,
@@ -88,6 +90,7 @@ class Workspace:
         self.expected_schema: bytes | None = None
         # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
         self.has_definitions, self.definition_count = False, 1
+        self.own_listing: tuple[object, SchemaListing] | None = None
         self._planner: tuple[bytes, Planner] | None = None
         self._own_plans: tuple[int, Planner] | None = None
         self._own_schema: tuple[int, Schema] | None = None
@@ -106,7 +109,7 @@ class Workspace:
             store = self.session.store
             known = store.planner
             if known is None or known[0] != self.head.schema:
-                known = store.planner = (self.head.schema, Planner(self.engine))
+                known = store.planner = (self.head.schema, Planner(Schema(self.engine, listing=known_listing(self))))
             self._planner = known
         return self._planner[1]
 
@@ -129,7 +132,7 @@ class Workspace:
         if not self.has_definitions:
             return self.planner.schema
         if self._own_schema is None or self._own_schema[0] != self.definition_count:
-            self._own_schema = (self.definition_count, Schema(self.engine))
+            self._own_schema = (self.definition_count, Schema(self.engine, listing=known_listing(self)))
         return self._own_schema[1]
 
     def schema_of(self, database: str) -> Schema:

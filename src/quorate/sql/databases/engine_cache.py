@@ -24,16 +24,21 @@ class EngineCache:
         self._shared = shared
         self._pragmas = pragmas
         self._size_bytes = _DEFAULT_BYTES
+        self._small_bytes = _DEFAULT_BYTES
         self._uncounted_bytes = 0
+
+    def make_room_for_schema(self, text_length: int) -> None:
+        """Keep the pages of a large schema too, because SQLite searches them in each definition."""
+        self._small_bytes = _DEFAULT_BYTES * (1 + 3 * text_length // _DEFAULT_BYTES)
 
     def enlarge(self, engine: apsw.Connection, file_bytes: int) -> None:
         """Prepare for a query of a database of this size."""
         if file_bytes > 2 * _DEFAULT_BYTES:
-            self._resize(engine, max(self._shared.size_bytes // 2, _DEFAULT_BYTES))
+            self._resize(engine, max(self._shared.size_bytes // 2, self._small_bytes))
 
     def shrink(self, engine: apsw.Connection) -> None:
         """Prepare for a write or a pragma."""
-        self._resize(engine, _DEFAULT_BYTES)
+        self._resize(engine, self._small_bytes)
 
     def _resize(self, engine: apsw.Connection, size_bytes: int) -> None:
         settings = self._pragmas.settings
@@ -49,7 +54,7 @@ class EngineCache:
     def note_read(self, engine: apsw.Connection, size_bytes: int) -> None:
         """Count a page that SQLite is reading."""
         self._uncounted_bytes += size_bytes
-        if self._uncounted_bytes >= _DEFAULT_BYTES and self._size_bytes > _DEFAULT_BYTES:
+        if self._uncounted_bytes >= _DEFAULT_BYTES and self._size_bytes > self._small_bytes:
             held = self._shared.engine_bytes
             held[id(self)] = min(held.get(id(self), 0) + self._uncounted_bytes, self._size_bytes)
             self._uncounted_bytes = 0

@@ -229,6 +229,11 @@ class DatabaseFile(Plain):
         """Note that a version has the schema which SQLite has just committed, so that it need not parse it again."""
         self._schema = head.schema
 
+    def keep_content(self, head: Head) -> None:
+        """Note that a version is the file which SQLite has just committed, so that it keeps its cached pages."""
+        if self._tag is not None:
+            self._tag = head.tag
+
     def forget_content(self) -> None:
         """Make SQLite and its modules drop what they have cached, at the next lock."""
         if self.level == apsw.SQLITE_LOCK_NONE:

@@ -16,7 +16,7 @@ from quorate.sql.databases.page_cache import PageCache
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Writers
-from quorate.sqlcore import Changes, Head, database_sizes
+from quorate.sqlcore import Changes, Head, SchemaListing, database_sizes
 
 _KEPT_COUNT: Final = 1_000
 
@@ -35,6 +35,8 @@ class Store:
         # For transactions with row locks: a version and when it was current, and the plans for a schema.
         self.latest: tuple[Head, int] = (Head(), 0)
         self.planner: tuple[bytes, Planner] | None = None
+        # With the tag of its schema; see `concurrent/known_listings.py`.
+        self.listing: tuple[bytes, SchemaListing] | None = None
         # For typed connections: a `TypedSchema` for each source of hints.
         self.typed_schemas: dict[object, Any] = {}
         # By table; see `concurrent/estimates.py`.

@@ -18,6 +18,7 @@ import apsw
 from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
+from quorate.sql.concurrent.known_listings import keep_listing, known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
@@ -37,7 +38,7 @@ from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, Typed
 from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
-from quorate.sql.typed.schema.editor import ENTRIES
+from quorate.sql.typed.schema.editor import shown_catalog
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
@@ -53,7 +54,6 @@ from quorate.sql.typed.transaction_commands import (
     run_command,
 )
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
-from quorate.sqlcore import SchemaEntry
 from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
@@ -133,9 +133,7 @@ class TypedDriver:
             elif not tx.writes_pages:
                 tx.show_current()
         if (schema := self._known()) is None or schema.tag != space.head.schema:
-            names = ["main", "temp"] if self._connection._has_local_tables() else ["main"]
-            rows = space.engine.execute(" UNION ALL ".join(map(ENTRIES.format, names)))
-            schema = TypedSchema(space.head.schema, self._own_number(), Catalog(map(SchemaEntry._make, rows), hints))
+            schema = TypedSchema(space.head.schema, self._own_number(), shown_catalog(space, hints))
             if schema.number:
                 self._own = schema
             else:
@@ -487,11 +485,13 @@ class TypedDriver:
     def define(self, text: str) -> None:
         """Run a definition."""
         words = list(islice(words_of(text), 2))
+        listing = None
         try:
             if words[1:] == ["sequence"]:
                 run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name))
             else:
                 run_definition(self, text)
+            listing = known_listing(self._space)
         finally:
             if words[0] not in ("set", "refresh"):
-                self._space.note_definition()
+                keep_listing(self._space, listing)

@@ -33,7 +33,7 @@ from quorate.sql.typed.schema.model import (
 from quorate.sql.typed.schema.stored import read_index, read_table, read_view
 from quorate.sql.typed.schema.stored_keys import stored_keys
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, note_after, with_renamed_columns
-from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
+from quorate.sqlcore import SchemaEntry, SchemaListing, Tokens, folded, quoted
 from quorate.sqlvalues import library
 
 Hints: TypeAlias = Callable[[str, str], str | None]
@@ -44,10 +44,13 @@ IS_JSON_CHECK: Final = re.compile(r"""\A\(*json_valid\(("[^"]+")\) or \1 is null
 class Catalog:
     """Names are compared as SQLite does, without the case of ASCII letters."""
 
-    def __init__(self, entries: Iterable[SchemaEntry], hints: Hints | None = None) -> None:
-        self.entries, self.hints = list(entries), hints or (lambda *_: None)
-        # Tables, views and indexes.
-        self.by_name = {folded(one.name): one for one in self.entries if one.kind != "trigger"}
+    def __init__(self, entries: Iterable[SchemaEntry] | SchemaListing, hints: Hints | None = None) -> None:
+        self.listing = entries if isinstance(entries, SchemaListing) else SchemaListing(enumerate(entries))
+        self.entries = list(self.listing.rows.values())
+        self.hints = hints or (lambda *_: None)
+        # See `SchemaListing`.
+        self.by_name = self.listing.by_name
+        self.special = self.listing.special.values()
         self._tables: dict[str, TableDefinition] = {}
         self._relations: dict[str, Relation] = {}
 
@@ -65,14 +68,7 @@ class Catalog:
 
     def attached(self, table: str, kind: str) -> list[SchemaEntry]:
         """Return the indexes or triggers of a table, except those that its own definition implies."""
-        return [one for one in self._by_table.get(folded(table), ()) if one.kind == kind and one.sql]
-
-    @cached_property
-    def _by_table(self) -> dict[str, list[SchemaEntry]]:
-        found: dict[str, list[SchemaEntry]] = {}
-        for entry in self.entries:
-            found.setdefault(folded(entry.table), []).append(entry)
-        return found
+        return [one for one in self.listing.by_table.get(folded(table), {}).values() if one.kind == kind and one.sql]
 
     def describe(self, name: str) -> TableDefinition | None:
         """Return a table or view."""
@@ -120,18 +116,17 @@ class Catalog:
 
     def mentioning(self, name: str, *kinds: str) -> list[SchemaEntry]:
         """Return the entries whose definition may contain a name."""
-        text = folded(name) if name.isidentifier() else ""
-        return [one for one in self.entries if one.kind in kinds and text in folded(one.sql)]
+        return self.listing.mentioning(name, *kinds)
 
     def named(self, kind: str) -> dict[str, NamedDefinition]:
         """Return the objects of the kind "type", "collation" or "extension". Each is stored as a view."""
-        views = (one for one in self.entries if one.kind == "view" and one.name.startswith(f"{INTERNAL}{kind}_"))
+        views = (one for one in self.special if one.kind == "view" and one.name.startswith(f"{INTERNAL}{kind}_"))
         return {found.name: found for one in views if (found := note_after(Tokens(one.sql), 2, NamedDefinition))}
 
     @cached_property
     def routines(self) -> StoredRoutines:
         """The functions, and the triggers that call them."""
-        return StoredRoutines(self.entries)
+        return StoredRoutines(self.special)
 
     def enums(self) -> dict[str, tuple[str, ...]]:
         """Return the labels of each enum type."""
@@ -189,6 +184,8 @@ class Catalog:
 
     @cached_property
     def _hidden(self) -> set[str]:
+        if len(self.by_name) + len(self.mentioning("", "trigger")) == len(self.entries):
+            return set()
         counts = Counter(folded(one.name) for one in self.entries if one.kind != "trigger")
         return {name for name, count in counts.items() if count > 1}
 

@@ -91,8 +91,11 @@ def _lock_owners(editor: Editor, names: list[str], kind: str = "") -> None:
     """Lock some tables, or those of some indexes or triggers."""
     keys = {*map(folded, names)}
     for _ in range(1 if editor.tx.writes_pages else 2):  # the first lock may show a later schema
-        found = (one for one in editor.catalog.entries if folded(one.name) in keys)
-        editor.lock(*(one.table for one in found if (one.kind == "trigger") == (kind == "trigger")))
+        if kind == "trigger":
+            found = [one for one in editor.catalog.special if one.kind == kind and folded(one.name) in keys]
+        else:
+            found = [one for one in map(editor.catalog.by_name.get, sorted(keys)) if one]
+        editor.lock(*(one.table for one in found))
 
 
 def _alter(editor: Editor, parser: DefinitionParser) -> None:
@@ -133,11 +136,13 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     if kind == "trigger":
         existing = {
             folded(one.name)
-            for one in editor.catalog.entries
+            for one in editor.catalog.special
             if one.kind == kind and folded(table) in ("", folded(one.table))
         }
+    elif kind in _NAMED:
+        existing = {*map(folded, editor.catalog.named(kind))}
     else:
-        existing = {*map(folded, editor.catalog.named(kind) if kind in _NAMED else editor.catalog.by_name)}
+        existing = editor.catalog.by_name.keys() & map(folded, names)
     if not may_lack and (missing := [name for name in names if folded(name) not in existing]):
         raise sql_error(
             "42P01" if kind.endswith(("table", "view")) else "42704", f'{kind} "{missing[0]}" does not exist'

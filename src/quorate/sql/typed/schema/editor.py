@@ -6,23 +6,26 @@ SQLite can alter little. But where the stored rows stay valid, the text of a def
 
 import sqlite3
 from collections.abc import Callable, Iterable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final, Protocol, TypeVar
 
 import apsw
 
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.known_listings import DefinitionWatch, known_listing
 from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.routines.model import unstorable_call
-from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.catalog import Catalog, Hints
+from quorate.sql.typed.schema.empty_tables import maybe_recreate, suits_recreation
 from quorate.sql.typed.schema.later_forms import form_of_format_3
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sqlcore import (
     DEFERS,
-    SchemaEntry,
+    SchemaListing,
     Tokens,
     folded,
     formats,
@@ -77,6 +80,20 @@ class DefinitionSite(Protocol):
         ...
 
 
+def _has_temporary(engine: apsw.Connection) -> bool:
+    if engine.db_filename("temp") is None:
+        return False
+    return bool(engine.execute("SELECT 1 FROM temp.sqlite_schema LIMIT 1").fetchall())
+
+
+def shown_catalog(space: Workspace, hints: Hints | None) -> Catalog:
+    """Return the schema that a connection shows, with its temporary tables."""
+    listing = known_listing(space) or SchemaListing.read(space.engine)
+    if not _has_temporary(space.engine):
+        return Catalog(listing, hints)
+    return Catalog([*listing.rows.values(), *SchemaListing.read(space.engine, "temp").rows.values()], hints)
+
+
 class Editor:
     """See the module. Its statements run without triggers and foreign keys, and take no locks of their own."""
 
@@ -103,25 +120,33 @@ class Editor:
                 self._refuse_stored_functions(sql)
             raise
 
-    def run(self, sql: str, parameters: Any = ()) -> list[Any]:
-        """Run any statement."""
+    def run(self, sql: str, parameters: Any = (), edited: Iterable[str] = ()) -> list[Any]:
+        """Run any statement. One that writes to `sqlite_schema` names the tables that it has `edited` there."""
         if not self.tx.writes_pages:
             assert self._is_temporary, "`lock` comes first"
             if self.guarded(lambda: writes_only_temporary(self.engine, sql, parameters)):
                 self.tx.space.temporary.has_changes = True
             else:
                 self.lock(keys=[messages.DATABASE])
-        self._catalog = None
-        self.tx.space.note_definition()
-        with self.tx.space.without_effects():
-            return self.query(sql, parameters)
+        return self._change(partial(self.query, sql, parameters), edited)
 
-    def run_with(self, switch: int, sql: str, parameters: Any = ()) -> None:
+    def _change(self, work: Callable[[], T], edited: Iterable[str] = ()) -> T:
+        space = self.tx.space
+        watch = DefinitionWatch(space, edited)
+        try:
+            with space.without_effects(), watch.watching():
+                result = work()
+        finally:
+            self._catalog = None
+        self.guarded(watch.renew_listing)
+        return result
+
+    def run_with(self, switch: int, sql: str, parameters: Any = (), edited: Iterable[str] = ()) -> None:
         """Run a statement while an option of SQLite is on."""
         before = self.engine.config(switch, -1)
         self.engine.config(switch, 1)
         try:
-            self.run(sql, parameters)
+            self.run(sql, parameters, edited)
         finally:
             self.engine.config(switch, before)
 
@@ -129,14 +154,8 @@ class Editor:
     def catalog(self) -> Catalog:
         """The schema with the changes so far."""
         if self._catalog is None:
-            self._catalog = Catalog(self.entries_where("1"), self._hints)
+            self._catalog = self.guarded(partial(shown_catalog, self.tx.space, self._hints))
         return self._catalog
-
-    def entries_where(self, condition: str, *parameters: str) -> list[SchemaEntry]:
-        """Return some rows of `sqlite_schema`. That is far cheaper than a new `catalog` if there are many tables."""
-        schemas = ["main"] if self.engine.db_filename("temp") is None else ["main", "temp"]
-        parts = (f"{ENTRIES.format(schema)} WHERE {condition}" for schema in schemas)
-        return list(map(SchemaEntry._make, self.query(" UNION ALL ".join(parts), parameters)))
 
     def schema_of(self, name: str) -> str:
         """Return "temp" or "main"."""
@@ -248,7 +267,10 @@ class Editor:
         schema, kind = self.schema_of(old_name), kind or self.catalog.by_name[folded(old_name)].kind
         [(version,)] = self.query(f"PRAGMA {schema}.schema_version")
         update = f"UPDATE {schema}.sqlite_schema SET name = ?, sql = ? WHERE name = ? AND type = ?"
-        self.run_with(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, update, (name or old_name, definition, old_name, kind))
+        tables = [one for (one,) in self.query("SELECT tbl_name FROM main.sqlite_schema WHERE name = ?", (old_name,))]
+        self.run_with(
+            apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, update, (name or old_name, definition, old_name, kind), tables
+        )
         # The query makes SQLite read the schema again. After `writable_schema = RESET`, a rollback would not.
         self.run(f"PRAGMA {schema}.schema_version = {version + 1}; SELECT 1 FROM {schema}.sqlite_schema LIMIT 0")
 
@@ -258,9 +280,19 @@ class Editor:
         text = self.storable(table_text(table))
         if f"CREATE TABLE {text}" != self.catalog.by_name[folded(table.name)].sql:
             keys = self.query(_KEYS, (table.name,))
-            self.rewrite(table.name, f"CREATE TABLE {text}")
+            if not self._maybe_recreate(table, f"CREATE TABLE {text}"):
+                self.rewrite(table.name, f"CREATE TABLE {text}")
             if self.query(_KEYS, (table.name,)) != keys:
                 raise sql_error("0A000", f'the keys of "{table.name}" cannot be kept; copy its rows into a new table')
+
+    def _maybe_recreate(self, table: TableDefinition, definition: str) -> bool:
+        if not suits_recreation(self.catalog, table) or self.engine.authorizer is not None:
+            return False
+        if _has_temporary(self.engine) or self.has_row(table.name):
+            return False
+        assert self.tx.writes_pages, "`lock` comes first"
+        recreate = partial(maybe_recreate, self.engine, self.catalog, table.name, definition)
+        return self._change(partial(self.guarded, recreate))
 
     def settle(self, name: str) -> None:
         """Bring the notes of a table and its indexes up to date, if SQLite has renamed a column."""

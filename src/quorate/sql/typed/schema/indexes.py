@@ -69,7 +69,7 @@ def _label(expression: str) -> str:
 
 def helpers_of(editor: Editor, index: str) -> list[SchemaEntry]:
     """Return the tables, indexes and triggers that belong to an index."""
-    candidates = (one for one in editor.catalog.entries if index in one.name)
+    candidates = (one for one in editor.catalog.special if index in one.name)
     return [one for one in candidates if (found := HELPER.fullmatch(one.name)) and found[1] == index]
 
 
@@ -91,7 +91,7 @@ def drop_index(editor: Editor, name: str, *, is_rebuilt: bool = False) -> None:
 
 def remove_lookups_from_triggers(editor: Editor) -> None:
     """Keep triggers, and the views that they read, from using terms. Those of the changed row may come later."""
-    if not editor.entries_where("type IN ('view', 'trigger') AND sql GLOB '*pg_term_ranges*'"):
+    if not editor.catalog.mentioning("pg_term_ranges", "view", "trigger"):
         return
     catalog = editor.catalog
     users = [one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name)]

@@ -12,13 +12,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.concurrent.known_listings import keep_listing, known_listing
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import alter_ids, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_words_replaced
-from quorate.sql.typed.sequences import IdsChange, define_sequence
+from quorate.sql.typed.sequences import TABLE, IdsChange, define_sequence
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
@@ -75,7 +76,14 @@ def owned_sequences(catalog: Catalog, *names: str) -> list[str]:
 def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[[str], str | None]) -> None:
     """Like `define_sequence`, and keep owners and defaults current."""
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
-    for change in define_sequence(site.run, text, table_of, dropped):
+    space = site.driver.space
+    first_schema = space.head.schema
+    listing = known_listing(space)
+    changes = define_sequence(site.run, text, table_of, dropped)
+    # It creates nothing but the table of the sequences.
+    if listing and TABLE in listing.by_name and space.has_definitions and space.head.schema == first_schema:
+        keep_listing(space, listing)
+    for change in changes:
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
             alter_ids(editor, change)

@@ -128,7 +128,11 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
         )
         for one in attached
     ]
-    editor.run_with(apsw.SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, f"ALTER TABLE {name} RENAME TO {_OLD}")
+    if editor.has_row(table.name):
+        editor.run_with(apsw.SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, f"ALTER TABLE {name} RENAME TO {_OLD}")
+    else:  # to rename it, SQLite would parse the whole schema several times
+        editor.run(f"CREATE TABLE {schema}.{_OLD} AS SELECT * FROM {name}")
+        editor.run(f"DROP TABLE {name}")
     valid = replace(table, constraints=tuple(one for one in table.constraints if one.is_valid))
     editor.run(f"CREATE TABLE {schema}.{editor.storable(table_text(valid))}")
     copied = {one.name: quoted(one.name) for one in table.columns if old.column(one.name) and not one.generated}
@@ -204,12 +208,7 @@ def truncate(editor: Editor, parser: DefinitionParser) -> None:
     restarts, cascades = parser.take("restart identity", "continue identity") == "restart identity", parser.cascades()
     editor.lock(*names)
     catalog, tables = editor.catalog, {folded(name): editor.find(name) for name in names}
-    others = [one for name in catalog.names() if folded(name) not in tables and (one := catalog.describe(name))]
-    while children := [
-        one
-        for one in others
-        if folded(one.name) not in tables and any(folded(key.parent) in tables for key in one.constraints)
-    ]:
+    while children := [one for name in tables for one, _ in catalog.referrers(name) if folded(one.name) not in tables]:
         if not cascades:
             raise unsupported(f'TRUNCATE of a table that "{children[0].name}" refers to', "name both, or add CASCADE")
         editor.lock(*(one.name for one in children))

@@ -177,7 +177,7 @@ def create_trigger(editor: Editor, parser: DefinitionParser, *, is_temporary: bo
 
 def refuse_unpopulated_in_triggers(editor: Editor) -> None:
     """Raise an error if a trigger in SQLite's syntax uses a materialized view without data. It would seem empty."""
-    for entry in editor.catalog.entries:
+    for entry in editor.catalog.special:
         if entry.kind != "view" or not entry.name.startswith(QUERY_PREFIX):
             continue
         if editor.find(entry.name, "view").is_populated:
