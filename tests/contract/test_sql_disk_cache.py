@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import sqlite3
 from types import SimpleNamespace
 
@@ -65,6 +66,28 @@ def test_another_history_from_the_same_version_gets_its_own_pages(db):
         writer.execute("UPDATE t SET body = printf('%01000d', ?)", [value])
         writer.close()
         assert fetched_count(db, 1_000 * value) > 200
+
+
+def test_a_restored_cluster_shows_no_page_of_the_history_that_it_has_lost(make_cluster, quorate_command, tmp_path):
+    (cluster := make_cluster(1)).start()
+    node = cluster.nodes[1]
+    backups = tmp_path / "backups"
+    with quorate.sync.connect(cluster.url) as db:
+        fill(quorate.sql.open(db, "on-disk"), table(1_000, 1000)).close()
+        running = Reader(db, "on-disk", 1 << 20).sql
+        cluster.stop()
+        assert quorate_command("backup", "create", backups, "--from", node.path).returncode == 0
+        # Both histories write the same blocks in a commit with the same sequence.
+        for value in (1, 2):
+            shutil.rmtree(node.data)
+            assert quorate_command("backup", "restore", backups, "--config", node.path).returncode == 0
+            cluster.start()
+            assert running.execute("SELECT sum(body) FROM t").fetchall() == [(499_500,)]
+            running.execute("UPDATE t SET body = printf('%01000d', ?)", [value])
+            assert fetched_count(db, 1_000 * value) > 200
+            assert fetched_count(db, 1_000 * value) < 5
+            cluster.stop()
+        running.close()
 
 
 def test_a_login_that_has_lost_its_right_gets_no_rows(make_cluster):

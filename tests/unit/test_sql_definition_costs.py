@@ -67,6 +67,7 @@ def sql(connect):
 
 def test_no_definition_lists_reads_or_parses_the_other_tables(connect, monkeypatch):
     sql = with_tables(connect(), sized(quick=100, soak=1000))
+    sql.execute("DROP TABLE t0")
     counts = Counter()
     read = SchemaListing.read
     block = Session.block

@@ -179,3 +179,25 @@ def test_few_pages_give_about_the_figures_of_analyze(key):
     assert len(fetched) <= 17
     for ours, theirs in zip(found.split()[:-1], exact.split(), strict=True):
         assert 0.5 <= int(ours) / int(theirs) <= 2
+
+
+def test_sqlite_keeps_loaded_statistics_if_the_file_returns_to_its_number(tmp_path):
+    """SQLite documents no other way to load them than its tables, and `Estimates._load` must not store those.
+
+    It relies on this: after `PRAGMA schema_version = N + 1`, SQLite takes its schema for that of a file with N.
+    """
+    path = str(tmp_path / "file")
+    with contextlib.closing(apsw.Connection(path)) as engine, contextlib.closing(apsw.Connection(path)) as other:
+
+        def plan():
+            engine.execute("SELECT * FROM t").fetchall()
+            return str(engine.execute("EXPLAIN QUERY PLAN SELECT * FROM t WHERE a = 1 AND b = 1").fetchall())
+
+        engine.execute("CREATE TABLE t (a, b); CREATE INDEX by_a ON t (a); CREATE INDEX by_b ON t (b)")
+        version = engine.pragma("schema_version")
+        assert "by_b" in plan()
+        engine.execute(f"""ANALYZE sqlite_schema;
+            INSERT INTO sqlite_stat1 VALUES ('t', 'by_a', '1000 1'), ('t', 'by_b', '1000 500');
+            ANALYZE sqlite_schema; DROP TABLE sqlite_stat1; PRAGMA schema_version = {version + 1}""")
+        other.pragma("schema_version", version)
+        assert "by_a" in plan()

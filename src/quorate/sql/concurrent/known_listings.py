@@ -42,13 +42,17 @@ class _Space(Protocol):
     def note_definition(self) -> None: ...
 
 
+def _is_followed(space: _Space) -> bool:
+    return "writable_schema" not in space.file.pragmas.settings and space.engine.authorizer is None
+
+
 def _own_state(space: _Space) -> object:
     return space.head.schema, space.definition_count, space.engine.pragma("schema_version")
 
 
 def known_listing(space: _Space) -> SchemaListing | None:
     """Return that of the main schema which a connection shows, unless it would have to be read."""
-    if "writable_schema" in space.file.pragmas.settings or space.engine.authorizer is not None:
+    if not _is_followed(space):
         return None
     if space.has_definitions:
         own = space.own_listing
@@ -59,10 +63,20 @@ def known_listing(space: _Space) -> SchemaListing | None:
     return None
 
 
+def current_listing(space: _Space) -> SchemaListing:
+    """Like `known_listing`, but read it if necessary."""
+    if listing := known_listing(space):
+        return listing
+    listing = SchemaListing.read(space.engine)
+    if _is_followed(space) and not space.has_definitions and space.session.pinned is not None:
+        space.session.store.listing = (space.head.schema, listing)
+    return listing
+
+
 def keep_listing(space: _Space, listing: SchemaListing | None) -> None:
     """Like `Workspace.note_definition`, where the listing after the definition may be known."""
     space.note_definition()
-    if listing is not None and space.engine.authorizer is None:
+    if listing is not None and _is_followed(space):
         space.own_listing = (_own_state(space), listing)
         space.file.engine_cache.make_room_for_schema(listing.text_length)
 

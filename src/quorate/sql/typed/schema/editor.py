@@ -13,7 +13,7 @@ import apsw
 
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
-from quorate.sql.concurrent.known_listings import DefinitionWatch, known_listing
+from quorate.sql.concurrent.known_listings import DefinitionWatch, current_listing
 from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.routines.model import unstorable_call
@@ -88,7 +88,7 @@ def _has_temporary(engine: apsw.Connection) -> bool:
 
 def shown_catalog(space: Workspace, hints: Hints | None) -> Catalog:
     """Return the schema that a connection shows, with its temporary tables."""
-    listing = known_listing(space) or SchemaListing.read(space.engine)
+    listing = current_listing(space)
     if not _has_temporary(space.engine):
         return Catalog(listing, hints)
     return Catalog([*listing.rows.values(), *SchemaListing.read(space.engine, "temp").rows.values()], hints)

@@ -8,7 +8,8 @@ was dropped with its owner leaves a note without an owner, and one DROP SEQUENCE
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -73,17 +74,21 @@ def owned_sequences(catalog: Catalog, *names: str) -> list[str]:
     return [sequence for sequence, owner in _owners(catalog).items() if owner[: len(wanted)] == wanted]
 
 
-def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[[str], str | None]) -> None:
-    """Like `define_sequence`, and keep owners and defaults current."""
-    dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
+def _run_on_sequences(site: DefinitionSite, sql: str, parameters: Any = ()) -> list[Any]:
+    """Run a statement that creates nothing but the table of the sequences."""
     space = site.driver.space
     first_schema = space.head.schema
     listing = known_listing(space)
-    changes = define_sequence(site.run, text, table_of, dropped)
-    # It creates nothing but the table of the sequences.
+    rows = site.run(sql, parameters)
     if listing and TABLE in listing.by_name and space.has_definitions and space.head.schema == first_schema:
         keep_listing(space, listing)
-    for change in changes:
+    return rows
+
+
+def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[[str], str | None]) -> None:
+    """Like `define_sequence`, and keep owners and defaults current."""
+    dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
+    for change in define_sequence(partial(_run_on_sequences, site), text, table_of, dropped):
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
             alter_ids(editor, change)
