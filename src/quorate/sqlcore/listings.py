@@ -30,7 +30,7 @@ class SchemaListing:
         self.by_name: dict[str, SchemaEntry] = {}
         # A table or view, with its indexes and triggers.
         self.by_table: dict[str, dict[int, SchemaEntry]] = {}
-        # All but the application's tables and indexes: views, triggers and Quorate's own.
+        # All but the application's stored tables and indexes: views, triggers, virtual tables and Quorate's own.
         self.special: dict[int, SchemaEntry] = {}
         self.text_length = 0
         self._table_texts: dict[int, str] = {}
@@ -50,7 +50,7 @@ class SchemaListing:
                 self.by_name[folded(entry.name)] = entry
             if entry.kind == "table":
                 self._table_texts[rowid] = folded(entry.sql)
-            if entry.kind in ("view", "trigger") or entry.name.startswith("quorate_"):
+            if not entry.root_page or entry.name.startswith("quorate_"):
                 self.special[rowid] = entry
 
     def renewed(self, engine: apsw.Connection, tables: Collection[str]) -> "SchemaListing":
@@ -82,6 +82,11 @@ class SchemaListing:
         self._table_texts.pop(rowid, None)
         if old.kind != "trigger":
             del self.by_name[folded(old.name)]
+
+    @property
+    def has_virtual_table(self) -> bool:
+        """Whether a module of SQLite may cache rows."""
+        return any(one.kind == "table" and not one.root_page for one in self.special.values())
 
     def mentioning(self, name: str, *kinds: str) -> list[SchemaEntry]:
         """Return the tables, or else the views and triggers, whose definition may contain a name."""

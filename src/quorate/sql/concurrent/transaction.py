@@ -12,6 +12,7 @@ from quorate.sql.concurrent.branches import Branch, table_keys
 from quorate.sql.concurrent.defaults import Defaults
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
+from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.orphans import Orphan, Orphans
 from quorate.sql.concurrent.packs import in_parts
@@ -280,7 +281,9 @@ class RowTransaction:
             else:
                 if space.origin.tag != head.tag or not is_reusable:
                     space.reset()
-                    space.file.forget_content()
+                    listing = known_listing(space)
+                    if listing is None or listing.has_virtual_table:  # its module is unaware of replays
+                        space.file.forget_content()
                 self.move_checking(head, self.results_in_doubt(answer.changed) if self.read_tables else [])
         except BaseException:
             locks.release(trail_count)
