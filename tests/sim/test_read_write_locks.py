@@ -8,6 +8,7 @@ import pytest
 
 from quorate.kernel.errors import Conflict, Fenced, LeaseLost, LockCycle, OperationError, Refused
 from quorate.lab.campaigns import Fleet
+from quorate.server import Keyspace, Placement
 from quorate.services import read_write_locks
 from quorate.services.read_write_locks import ReadLock, WriteLock
 from quorate.sim import World
@@ -57,6 +58,17 @@ def test_readers_share_and_no_reader_overtakes_a_writer(name):
 def test_waiters_do_not_poll(name, monkeypatch):
     monkeypatch.setattr(read_write_locks, "_POLL_S", 100)
     assert run(lambda db: entry_times(db, "wrw", name), group_count=3) == [0, 1, 2]
+
+
+def test_the_name_and_the_protected_key_may_be_in_ranges():
+    async def main(db):
+        async with db.write_lock("shop:page") as held:
+            await db.put("shop:page", 1, while_held=held)
+        with pytest.raises(Fenced):
+            await db.put("shop:page", 2, while_held=held)
+        assert await entry_times(db, "wrrw", "shop:page") == [0, 1, 1, 2]
+
+    run(main, keyspaces={"shop": Keyspace(Placement("range"), prefix="shop:")})
 
 
 def test_clients_beyond_the_places_keep_their_order(monkeypatch):

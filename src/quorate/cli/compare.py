@@ -28,6 +28,7 @@ app = typer.Typer(
 Seed = Annotated[int, typer.Option("--seed", help="Random seed.")]
 On = Annotated[str, typer.Option("--on", help="local, local:N, dask://HOST:PORT, ray://HOST:PORT …")]
 ResultsFile = Annotated[Path | None, typer.Option("--results", help="Save results in this file and resume from it.")]
+Systems = Annotated[str, typer.Option("--systems", help="Real systems to measure, with commas.", show_default="all")]
 Plot = Annotated[Path | None, typer.Option("--plot", help="Write a plot to this file as SVG.")]
 
 
@@ -310,12 +311,39 @@ def scaling(
 
 
 @app.command()
-def locks() -> None:
-    """Compare Quorate's lock with models of ZooKeeper, Consul, a database row and Redlock, under the same faults."""
+def cap(systems: Systems = "") -> None:
+    """Partition real servers of each installed system, and derive CP, AP or CA from their answers.
+
+    Exit status 1: an installed system gave no result, or nothing was measured.
+    """
+    from quorate.cli.compare_real import print_cap
+
+    raise typer.Exit(print_cap(systems))
+
+
+@app.command()
+def locks(
+    real: Annotated[
+        bool, typer.Option("--real", help="Start real servers: quorate, redlock, zookeeper, etcd and postgres.")
+    ] = False,
+    systems: Systems = "",
+) -> None:
+    """Compare Quorate's lock with models of ZooKeeper, Consul, a database row and Redlock, under the same faults.
+
+    With --real, pause a holder and kill a server of each installed system instead.
+    Exit status 1: an installed system gave no result, or nothing was measured.
+    """
     from rich.table import Table
 
+    from quorate.kernel.errors import UsageError
     from quorate.lab.locks import LEASE_S, compare_locks
 
+    if real:
+        from quorate.cli.compare_real import print_locks
+
+        raise typer.Exit(print_locks(systems))
+    if systems:
+        raise UsageError("--systems chooses among real servers; add --real")
     header, *rows = compare_locks()
     table = Table(*header, caption=f"Seconds: no failure, and the next client's wait. Leases last {LEASE_S} s.")
     for row in rows:

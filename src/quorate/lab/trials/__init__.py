@@ -7,4 +7,5 @@ clients were the bottleneck.
 
 from quorate.lab.trials.faults import FAULT_NAMES, PlannedFault, plan_faults
 from quorate.lab.trials.options import TrialOptions, TrialResult
+from quorate.lab.trials.servers import OUTSIDE, find_leader, running, wait_until_served
 from quorate.lab.trials.trial import run_trial

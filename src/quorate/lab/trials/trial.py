@@ -32,7 +32,7 @@ from quorate.lab.load import (
     throughput,
 )
 from quorate.lab.processes import Links
-from quorate.lab.systems import AttachedSystem, Client, Leadership, QuorateSystem, System, make_system
+from quorate.lab.systems import AttachedSystem, Leadership, QuorateSystem, System, make_system
 from quorate.lab.trials.card import print_act, print_card, print_schedule
 from quorate.lab.trials.faults import PlannedFault, plan_faults
 from quorate.lab.trials.live import Display
@@ -40,11 +40,11 @@ from quorate.lab.trials.nemesis import Nemesis
 from quorate.lab.trials.options import TrialOptions, TrialResult
 from quorate.lab.trials.partition_act import ACT_NODE_COUNT_MIN, ActResult, SecondAct
 from quorate.lab.trials.report import write_report
+from quorate.lab.trials.servers import wait_until_served
 
 _FAULT_DURATION_MIN = seconds(0.1)
 _SLOW_START = seconds(180)
 _SAMPLE_INTERVAL_S = 0.2
-_PROBE_INTERVAL_S = 0.1
 _NODE_COUNT_MAX = 9
 
 
@@ -255,26 +255,10 @@ class Trial:
 
     async def _wait_until_served(self, sentence: str) -> None:
         """Wait until a write through every node succeeds; raise Unreachable after the recovery timeout."""
-        clients = [self._system.client(place) for place in range(len(self._nodes))]
-        deadline_ns = self._recorder.now_ns() + self._options.recovery_timeout
-        last: list[str] = []
-        try:
-            while self._recorder.now_ns() < deadline_ns:
-                self._leadership = await self._ask_leader()
-                outcomes = await asyncio.gather(*(_probe(client, place) for place, client in enumerate(clients)))
-                last = [outcome for outcome in outcomes if outcome]
-                if trouble := self._system.trouble():
-                    raise errors.Unreachable(f"{sentence}: {trouble}")
-                if not last and len(self._leadership.answered) == len(self._nodes):
-                    return
-                await asyncio.sleep(_PROBE_INTERVAL_S)
-        finally:
-            for client in clients:
-                await client.close()
-        waited_s = self._options.recovery_timeout / SECOND
-        answered = ", ".join(map(str, self._leadership.answered)) or "none"
-        cause = last[0] if last else f"nodes that answer: {answered}"
-        raise errors.Unreachable(f"{sentence} within {waited_s:.0f} s: {cause}")
+        timeout_s = self._options.recovery_timeout / SECOND
+        self._leadership = await wait_until_served(
+            self._system, len(self._nodes), sentence, timeout_s=timeout_s, ask_leader=self._ask_leader
+        )
 
     async def _ask_leader(self) -> Leadership:
         """Ask for the leader, one caller at a time: an adapter has one connection per node for this."""
@@ -358,15 +342,6 @@ class Trial:
             count = len(self._unread)
             return "unknown", f"the history is linearizable, but {count} keys could not be read at the end"
         return "valid", finding.explanation
-
-
-async def _probe(client: Client, place: int) -> str:
-    """Write once; return the error, or an empty string."""
-    try:
-        await client.write(f"probe-{place}", 1)
-    except (errors.QuorateError, OSError) as error:
-        return f"{type(error).__name__}: {error}"
-    return ""
 
 
 def _keep_logs(directory: Path, logs: Path) -> None:
