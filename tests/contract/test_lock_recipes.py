@@ -3,12 +3,13 @@
 import asyncio
 
 import pytest
+import redis
 
 import quorate
 import quorate.sync
+from quorate.kernel.errors import Denied, QuorateError, UsageError
 from quorate.lab.systems import QuorateSystem
 from quorate.lab.trials import running
-from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -20,8 +21,14 @@ def test_a_user_needs_only_the_name_of_a_lock_and_the_keys_of_a_barrier():
             return held.fencing_token
 
     async def main():
-        system = QuorateSystem(extra='[users]\nann = "on >pw +@all ~page ~quorate:barrier:{step}*"\n')
-        async with running(system, 1), quorate.connect(f"quorate://ann:pw@{system.door(1)}") as db, asyncio.timeout(60):
+        system = QuorateSystem()
+        async with running(system, 1):
+            with redis.Redis(*system.door(1), username="admin", password="trial") as admin:
+                admin.execute_command("ACL SETUSER ann on >pw +@all ~page ~quorate:barrier:{step}*")
+            await use(f"quorate://ann:pw@{system.door(1)}")
+
+    async def use(url):
+        async with quorate.connect(url) as db, asyncio.timeout(60):
             blocks = [db.write_lock("page", lease=600), db.read_lock("page", lease=600)]
             blocks += [db.barrier("step", 2, lease=600) for _ in range(2)]
             assert len(set(await asyncio.gather(*map(hold, blocks)))) == 4

@@ -13,6 +13,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.payloads import decode_for_display
     from quorate.services import backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
+    from quorate.services.barriers import Barrier as Barrier
     from quorate.services.cache import Cached
     from quorate.services.cells import Cells, CustomerTransaction
     from quorate.services.client import Client

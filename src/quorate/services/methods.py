@@ -6,8 +6,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
-from quorate.client import Database, Lock, SqlConnection, Transaction
-from quorate.client.values import Key, to_bytes
+from quorate.client import Database, Key, Lock, SqlConnection, Transaction, to_bytes
 from quorate.services.actors.caller import caller_of
 from quorate.services.actors.host import host_actors
 from quorate.services.actors.records import ActorBase

@@ -17,6 +17,7 @@ from quorate.client import SqlConnection
 from quorate.services import (
     Actor,
     AnyWorkflow,
+    Barrier,
     Span,
     Startable,
     Workflow,
@@ -27,7 +28,6 @@ from quorate.services import (
 from quorate.services import (
     workflows as _workflows,
 )
-from quorate.services.barriers import Barrier
 from quorate.services.methods import ServiceMethods
 
 P = ParamSpec("P")
