@@ -27,6 +27,7 @@ from quorate.process.later_members import LaterMembersNote, listening_span
 from quorate.process.lifecycle import Lifecycle, open_certificates
 from quorate.process.local_configs import (
     ADMIN_PASSWORD_FILE,
+    HTTP_PASSWORD_FILE,
     move_ports,
     pin_data,
     place_postgresql_ports,
@@ -35,7 +36,8 @@ from quorate.process.local_configs import (
     require_stopped,
 )
 from quorate.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
-from quorate.process.migration import is_converting, migrate, read_settings, with_first_meaning, write_settings
+from quorate.process.local_start import LocalNode, wait_until_serving
+from quorate.process.migration import migrate, read_settings, with_first_meaning, write_settings
 from quorate.process.mount import require_mount
 from quorate.process.postgresql_port import maybe_open_port
 from quorate.process.resources import allow_all_clients, fit_clients, fit_process, share_process
@@ -44,12 +46,12 @@ from quorate.runtime import (
     STATE_WORKERS,
     Certificates,
     RealDisk,
-    client_context,
     drain_output,
     lock_directory,
     new_loop,
     process_usage,
     read_formats,
+    read_text,
     real_env,
     write_identity,
 )
@@ -290,7 +292,8 @@ def run_local_cluster(
     try:
         for path in paths:
             processes.append(_start_node(path))  # noqa: PERF401  (after an error, the ones already started are stopped)
-        _wait_until_healthy(configs, processes, paths)
+        nodes = list(map(LocalNode, configs, processes, [path.with_suffix(".log") for path in paths]))
+        wait_until_serving(nodes, partial(console.print, style="yellow", markup=False, highlight=False, soft_wrap=True))
         _print_addresses(configs, directory, console)
         return _watch_nodes(processes, paths, console)
     except KeyboardInterrupt:
@@ -335,33 +338,14 @@ def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
             process.wait()
 
 
-def _wait_until_healthy(configs: list[Config], processes: list[subprocess.Popen[bytes]], paths: list[Path]) -> None:
-    import urllib.error
-    import urllib.request
-
-    deadline = time.monotonic() + 30
-    for config, process, path in zip(configs, processes, paths, strict=True):
-        while True:
-            if process.poll() is not None:
-                lines = path.with_suffix(".log").read_text(errors="replace").strip().splitlines()
-                raise StorageError(f"node {config.node} did not start: {lines[-1] if lines else 'no output'}")
-            why = "it does not answer"
-            try:
-                tls = client_context(*config.tls.files) if config.tls.http else None
-                urllib.request.urlopen(f"{_url(config)}/health", timeout=1, context=tls).close()
-                break
-            except urllib.error.HTTPError as answer:
-                with answer, contextlib.suppress(OSError):
-                    why = answer.read().decode(errors="replace").strip()
-            except OSError:
-                pass
-            if any(is_converting(Path(one.data)) for one in configs):  # this takes longer with more data
-                deadline = time.monotonic() + 30
-            if time.monotonic() > deadline:
-                raise StorageError(
-                    f"node {config.node} is not healthy after 30 s: {why}; see {path.with_suffix('.log')}"
-                )
-            time.sleep(0.1)
+def _sign_in(config: Config, directory: Path) -> str:
+    """Say where the password of the console is. It is not printed, because output often ends in a log."""
+    file = directory / HTTP_PASSWORD_FILE
+    if not config.http_password:
+        return f"to sign in, set http_password in {directory}/node-*.toml, or use user:password"
+    if file.exists() and read_text(file).strip() == config.http_password:
+        return f"sign in with the password from: cat {shlex.quote(str(file))}"
+    return f"sign in with the http_password of {directory}/node-{config.node}.toml"
 
 
 def _url(config: Config) -> str:
@@ -378,6 +362,7 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     console.print(f"  python: async with quorate.connect({url!r}) as db: …", highlight=False, soft_wrap=True)
     console.print(f"  health: {_url(configs[0])}/health", highlight=False)
     console.print("  console:", *(f"{_url(one)}/" for one in configs), highlight=False, soft_wrap=True)
+    console.print(f"    {_sign_in(configs[0], directory)}", markup=False, highlight=False, soft_wrap=True)
     console.print(f"  quorate status --at {','.join(addresses)}", highlight=False, soft_wrap=True)
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")
