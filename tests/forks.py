@@ -114,7 +114,7 @@ def _execute_child(process: "subprocess.Popen[Any]", *arguments: Any) -> None:
 
 def install() -> None:
     """Make this process fork the commands that it starts."""
-    if sys.platform == "linux":
+    if hasattr(ctypes.CDLL(None), "prctl"):
         subprocess.Popen._execute_child = _execute_child
 
 

@@ -252,8 +252,10 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 # or environment becomes, and other processes of the user can read it.
 _MARK_LIMIT: Final = 10
 _MARKS_BY_LIMIT: Final = _HAS_PROC and hasattr(resource, "prlimit")
-# Runs in the background as long as the process group $1 exists, and kills it once the process $2 is gone.
-_GUARD: Final = '(while kill -s 0 -- "-$1"; do kill -s 0 "$2" || { kill -s KILL -- "-$1"; exit; }; sleep 1; done) &'
+# Both kill the process group $1 from the background: the first once the process $2 is gone, the second at the end of
+# its input. The first also ends with that group, whose number another one may get.
+_POLL_GUARD: Final = '(while kill -s 0 "$2"; do kill -s 0 -- "-$1" || exit; sleep 1; done; kill -s KILL -- "-$1") &'
+_PIPE_GUARD: Final = 'exec 3<&0; (read -r _ <&3; kill -s KILL -- "-$1") &'
 
 
 def signal_at_parent_death(number: signal.Signals = signal.SIGKILL) -> None:
@@ -265,20 +267,22 @@ def signal_at_parent_death(number: signal.Signals = signal.SIGKILL) -> None:
 def guard_child(process_id: int) -> None:
     """Where `signal_at_parent_death` has no effect, have the process group of a child killed after this process."""
     if _prctl is None:
-        _start_guard(process_id)
+        _start_guard(_POLL_GUARD, process_id)
 
 
-def _start_guard(group_id: int) -> None:
-    command = ["sh", "-c", _GUARD, "quorate-guard", str(group_id), str(os.getpid())]
+def _start_guard(script: str, group_id: int, pipe: int = subprocess.DEVNULL) -> None:
+    command = ["sh", "-c", script, "quorate-guard", str(group_id), str(os.getpid())]
     null = subprocess.DEVNULL
-    subprocess.call(command, stdin=null, stdout=null, stderr=null, env=_TOOL_ENVIRONMENT, start_new_session=True)
+    subprocess.call(command, stdin=pipe, stdout=null, stderr=null, env=_TOOL_ENVIRONMENT, start_new_session=True)
 
 
 def kill_group_at_end() -> list[int]:
     """Have this process's own group killed when it ends, also by SIGKILL. Return descriptors that no child may keep."""
     if not hasattr(fcntl, "F_SETSIG"):
-        _start_guard(os.getpid())
-        return []
+        reading, writing = os.pipe()
+        _start_guard(_PIPE_GUARD, os.getpid(), reading)
+        os.close(reading)
+        return [writing]
     # When the kernel closes one end, it signals the owner of the other.
     ends = [one.detach() for one in socket.socketpair()]
     for end in ends:
