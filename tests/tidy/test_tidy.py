@@ -20,6 +20,7 @@ IMPORTED_BY_MODULE = (
         "client.lock_cycles",
         "client.store_time",
         "client.transaction",
+        "kernel.annotations",
         "kernel.deprecation",
         "kernel.errors",
         "kernel.exports",

@@ -229,9 +229,11 @@ def _model_field(name: str, info: Any) -> Field:
 
 def _hints(cls: type, args: tuple[Any, ...]) -> dict[str, Any]:
     """Return the annotations of a class, with its type variables and those of its bases filled in."""
+    from quorate.kernel.annotations import annotations_in  # a client of plain keys does not load it
+
     values = dict(zip(getattr(cls, "__parameters__", ()), args, strict=False))
     hints = typing.get_type_hints(cls, include_extras=True)
-    own = set() if issubclass(cls, dict) else set(vars(cls).get("__annotations__", ()))
+    own = set() if issubclass(cls, dict) else set(annotations_in(vars(cls)))
     for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
         origin = typing.get_origin(base) or base
         if isinstance(origin, type) and issubclass(origin, typing.Generic) and origin is not typing.Generic:

@@ -5,10 +5,10 @@ import functools
 import inspect
 import re
 import string
-import typing
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services.values import check_type, decode, encode
 
@@ -23,7 +23,7 @@ class Signature:
             raise UsageError(f"the function must be async, got {function!r}; for plain functions use quorate.sync")
         self.name = function.__name__
         self._function, self._templates = function, templates
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
         for template in templates:
             for _, field, _, _ in string.Formatter().parse(template):
                 if field is not None and re.split(r"[.\[]", field)[0] not in self._signature.parameters:
@@ -46,7 +46,7 @@ class Signature:
 
     @functools.cached_property
     def _result_type(self) -> Any:
-        kind = typing.get_type_hints(self._function).get("return", Any)
+        kind = hint_of(self._function, "return", include_extras=False)
         check_type(kind, f"the result of {self.name}()")
         return kind
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.kernel import Duration, decode_text, seconds
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.sim.coverage import Coverage
 from quorate.sim.diagnosis import observing_logs
@@ -153,7 +154,7 @@ def simulate(
     chosen = range(seeds) if isinstance(seeds, int) else list(seeds)
 
     def decorate(test: Test) -> Callable[..., None]:
-        signature = inspect.signature(test)
+        signature = signature_of(test)
         if not inspect.iscoroutinefunction(test) or "world" not in signature.parameters:
             raise TypeError(f"{test.__qualname__} must be an `async def` with an argument `world`")
 

@@ -2,9 +2,10 @@
 
 import asyncio
 import errno
-import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
+
+from quorate.kernel.annotations import signature_of
 
 Changes = Mapping[bytes, bytes | None] | Iterable[tuple[bytes, bytes | None]]
 """The changes of a checkpoint: keys with their new value. None removes the key; the last pair of a key wins."""
@@ -140,7 +141,7 @@ async def checkpoint_any(base: Base, changes: dict[bytes, bytes | None], meta: b
 
 def _accepts_erasures(base: Base) -> bool:
     try:
-        inspect.signature(base.checkpoint).bind({}, b"", erasures=())
+        signature_of(base.checkpoint).bind({}, b"", erasures=())
     except TypeError:
         return False
     return True

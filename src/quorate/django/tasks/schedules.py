@@ -1,6 +1,5 @@
 """The option SCHEDULES. A tick enqueues its task together with its own acknowledgement, and so exactly once."""
 
-import inspect
 from typing import Any
 
 import msgspec
@@ -10,6 +9,7 @@ from quorate.api import SyncJob
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import InvalidTask, signals
 from quorate.django.tasks.records import Progress, find_task, to_result
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.workers.app import App
 
@@ -32,7 +32,7 @@ def declare_schedules(app: App, backend: QuorateBackend, queue_names: list[str])
             task = find_task(entry.task)
             if task.backend != backend.alias:
                 raise UsageError(f"its task belongs to TASKS[{task.backend!r}]")
-            signature = inspect.signature(task.func, follow_wrapped=False)
+            signature = signature_of(task.func, follow_wrapped=False)
             signature.bind(*[None] * task.takes_context, *entry.args, **entry.kwargs)
             backend._call_of(task, entry.args, entry.kwargs)
             if task.queue_name in queue_names:

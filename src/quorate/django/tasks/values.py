@@ -5,13 +5,11 @@ Each is stored as plain JSON, which is what a `TaskResult` shows. If that would 
 
 import contextlib
 import functools
-import inspect
-import typing
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any, Final
 
 from quorate.django.tasks.framework import normalize_json
+from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import BadPayload, UsageError
 from quorate.services import decode, decode_for_display, objects
 
@@ -21,16 +19,14 @@ RESULT: Final = "return"
 
 @functools.lru_cache(4096)
 def _kind_at(function: Callable[..., Any], skipped_count: int, place: str) -> Any:
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     try:
-        annotation = signature.return_annotation
+        name = RESULT
         if place != RESULT:
             is_keyword = place.startswith("=")
             args, kwargs = ((), {place[1:]: 0}) if is_keyword else (range(skipped_count + int(place) + 1), {})
             *_, name = signature.bind_partial(*args, **kwargs).arguments
-            annotation = signature.parameters[name].annotation
-        alone = SimpleNamespace(__annotations__={RESULT: annotation}, __wrapped__=function)
-        return Any if annotation is signature.empty else typing.get_type_hints(alone, include_extras=True)[RESULT]
+        return hint_of(function, name)
     except (TypeError, NameError):  # it has no such parameter, or only type checkers import the class
         return Any
 

@@ -1,12 +1,11 @@
 """Run a job in the current process, and encode its answer."""
 
 import importlib
-import inspect
 import traceback
-from typing import Any
 
 import msgspec
 
+from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import QuorateError
 from quorate.lab.jobs.code import code_hash
 from quorate.lab.jobs.job import Job
@@ -53,8 +52,8 @@ def perform(job: Job) -> Answer:
     module, _, name = job.task.partition(":")
     try:
         function = getattr(importlib.import_module(module), name)
-        first, *others = inspect.signature(function).parameters.values()
-        kind = Any if first.annotation is inspect.Parameter.empty else first.annotation
+        first, *others = signature_of(function).parameters.values()
+        kind = hint_of(function, first.name)
         seeds = [one for one in others if one.kind is one.POSITIONAL_OR_KEYWORD]
         configuration = msgspec.json.decode(job.configuration, type=kind)
         result = function(configuration, *(job.first_seed, job.seed_count)[: len(seeds)])

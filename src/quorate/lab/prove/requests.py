@@ -13,6 +13,7 @@ from typing import Final
 
 from quorate.api import shared_client
 from quorate.kernel import SECOND
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.lab.prove.bounds import RaceSearch
 from quorate.lab.prove.card import Card, Refutation
@@ -404,7 +405,7 @@ class _Proof:
             try:
                 if invariant := self._scenario.invariant:
                     known.setdefault("db", shared_client(URL))
-                    answer = invariant(**{name: known[name] for name in inspect.signature(invariant).parameters})
+                    answer = invariant(**{name: known[name] for name in signature_of(invariant).parameters})
                     if answer is not None and not answer:
                         run.trace.violation = f"the invariant returned {answer!r}"
             except BaseException as error:  # noqa: BLE001  (`pytest.fail` raises no Exception)

@@ -8,12 +8,12 @@ import runpy
 import sys
 import traceback
 import types
-import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
+from quorate.kernel.annotations import annotations_in, hint_of, signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services import decode, encode
 
@@ -85,7 +85,7 @@ class Scenario:
         if len(set(names)) < len(names):
             raise UsageError(f"the names in outside must end in different words, got {list(self.outside)}")
         known = ["db", "results", *names]
-        for name in inspect.signature(self.invariant).parameters if self.invariant else ():
+        for name in signature_of(self.invariant).parameters if self.invariant else ():
             if name not in known:
                 raise UsageError(f"the parameters of the invariant must be among {', '.join(known)}, got {name!r}")
 
@@ -226,20 +226,20 @@ def _guess_kind(node: _Function | ast.ClassDef) -> str:
 
 def call_with(function: Callable[..., Any], args: Sequence[Any], db: object) -> Any:
     """Call a function with sample input, converted to its annotations. A parameter named `db` gets the database."""
-    names = list(inspect.signature(function).parameters)
+    names = list(signature_of(function).parameters)
     values = list(args)
     if "db" in names:
         values.insert(names.index("db"), db)
     for index, name in enumerate(names[: len(values)]):
         with contextlib.suppress(NameError, KeyError, TypeError, UsageError):  # no usable annotation, or not JSON
-            kind = typing.get_type_hints(inspect.unwrap(function))[name]
-            values[index] = decode(encode(values[index], name), kind, f"the input for {name}")
+            if (kind := hint_of(function, name, default=None, include_extras=False)) is not None:
+                values[index] = decode(encode(values[index], name), kind, f"the input for {name}")
     return function(*values)
 
 
 def call_plain(function: Callable[..., object], db: Callable[[], object]) -> object:
     """Call a function without arguments, except for the database if it needs a parameter `db`."""
-    wanted = inspect.signature(function).parameters.get("db")
+    wanted = signature_of(function).parameters.get("db")
     return function(db=db()) if wanted and wanted.default is wanted.empty else function()
 
 
@@ -256,7 +256,7 @@ def owner_of(path: str) -> tuple[object, str]:
     """Return the module or class that has the global with a dotted name, and the last word of that name."""
     module, _, name = path.rpartition(".")
     with contextlib.suppress(ImportError, AttributeError, ValueError):
-        if hasattr(owner := pkgutil.resolve_name(module), name) or name in owner.__annotations__:
+        if hasattr(owner := pkgutil.resolve_name(module), name) or name in annotations_in(vars(owner)):
             return owner, name
     raise UsageError(f"outside must name globals with their modules, such as shop.views.bank, got {path!r}")
 

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from quorate.api import BorrowedDatabase
 from quorate.kernel import SECOND, seconds
+from quorate.kernel.annotations import annotations_in, signature_of
 from quorate.kernel.errors import ConnectionLost, UsageError
 from quorate.lab.campaigns import Fleet
 from quorate.lab.prove.outside import Effect, Outside, StandIn, Tap
@@ -98,14 +99,14 @@ class Process:
         source = self.trial.source
         names = source.load(self, self.host.number)
         for name in [name for name in self.trial.scenario.outside if "." not in name]:
-            if name not in names and name not in names.get("__annotations__", ()):
+            if name not in names and name not in annotations_in(names):
                 raise UsageError(f"outside must name globals of {source.path.name}, got {name!r}")
             names[name] = StandIn(lambda: self, name)
         if names.get("db") is None:
             names["db"] = self.sync if source.is_plain else self.db
         self.names = dict(names)
         if source.setup:
-            if list(inspect.signature(names[source.setup]).parameters)[:1] != ["db"]:
+            if list(signature_of(names[source.setup]).parameters)[:1] != ["db"]:
                 raise UsageError(f"{source.setup} defines {source.name}, so its first parameter must be `db`")
             if source.is_plain and not inspect.iscoroutinefunction(names[source.setup]):
                 await asyncio.to_thread(names[source.setup], self.sync)
@@ -306,7 +307,7 @@ class Trial:
                 **self.outside.systems,
             }
             try:
-                given = {name: known[name] for name in inspect.signature(invariant).parameters}
+                given = {name: known[name] for name in signature_of(invariant).parameters}
                 answer = invariant(**given) if given.get("db") is db else await asyncio.to_thread(invariant, **given)
                 answer = await answer if inspect.isawaitable(answer) else answer
                 self.judge(INVARIANT, "" if answer is None or answer else f"the invariant returned {answer!r}")

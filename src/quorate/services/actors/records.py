@@ -10,6 +10,7 @@ import msgspec
 
 from quorate.client import Database
 from quorate.common.instances import check_label
+from quorate.kernel.annotations import public_hints_of
 from quorate.kernel.errors import DefiniteError, UsageError
 from quorate.payloads import UnknownFields
 from quorate.services.rpc import Interface
@@ -102,8 +103,8 @@ class ActorClass:
         self.interface = Interface(kind, base=ActorBase)
         self._fields = {
             name: hint
-            for name, hint in typing.get_type_hints(kind, include_extras=True).items()
-            if not name.startswith("_") and ClassVar not in (hint, typing.get_origin(hint))
+            for name, hint in public_hints_of(kind).items()
+            if ClassVar not in (hint, typing.get_origin(hint))
         }
         for name, hint in self._fields.items():
             check_type(hint, f"{kind.__name__}.{name}")

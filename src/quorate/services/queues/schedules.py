@@ -20,6 +20,7 @@ import cronsim
 
 from quorate.client import Database, Transaction
 from quorate.common import queue_messages as messages
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match
 from quorate.services.queues.handlers import check_handler
@@ -157,7 +158,7 @@ class Schedule(Worker):
     def __init__(
         self, db: Database, handler: TickHandler, plan: Plan, name: str | None, attempts: int, lease: Span
     ) -> None:
-        self._takes_job = bool(inspect.signature(handler).parameters)
+        self._takes_job = bool(signature_of(handler).parameters)
         check_handler(handler, int(self._takes_job))
         self._on_tick: Callable[..., Awaitable[object]] = handler
         self._plan = plan

@@ -12,6 +12,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import BadPayload, IndefiniteError, Overloaded, Refused, UsageError
 from quorate.payloads import shape_of
 from quorate.services.rpc.wire import Call
@@ -56,7 +57,7 @@ def limited(function: Callable[..., Any], threads: threading.Semaphore | None) -
 
 class _Method:
     def __init__(self, function: Callable[..., Any]) -> None:
-        parameters = list(inspect.signature(function).parameters.values())[1:]
+        parameters = list(signature_of(function).parameters.values())[1:]
         if any(one.kind not in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY) for one in parameters):
             raise UsageError(f"{function.__qualname__} cannot be called remotely: remove *args, **kwargs and /")
         self.signature = inspect.Signature(parameters)

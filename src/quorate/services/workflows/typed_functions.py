@@ -2,14 +2,13 @@
 
 import contextlib
 import functools
-import inspect
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 
+from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services.values import check_name, check_type, decode
 from quorate.services.workflows import arguments
@@ -23,7 +22,8 @@ class Definition:
         functools.update_wrapper(typing.cast("Any", self), function, updated=())
         self.function = function
         self.name = check_name(getattr(function, "__name__", "") if name is None else name, "name")
-        self._signature = inspect.signature(function)
+        self._signature = signature_of(function)
+        self._types: dict[str, Any] = {}
         self._is_checked = False
         # The number of positional arguments and the keywords of the last call that fitted.
         self._fitting_shape: tuple[object, ...] = ()
@@ -35,21 +35,16 @@ class Definition:
             check_type(self.result_type, f"the result of {self.name!r}")
             self._is_checked = True
 
-    @functools.cached_property
-    def _types(self) -> dict[str, Any]:
+    def _type_of(self, name: str) -> Any:
         # Evaluated late, because annotations may name classes that are defined after the function.
-        function = self.function.func if isinstance(self.function, functools.partial) else self.function
-        return typing.get_type_hints(function, include_extras=True)
+        if name not in self._types:
+            self._types[name] = hint_of(self.function, name)
+        return self._types[name]
 
     @functools.cached_property
     def result_type(self) -> Any:
         """The annotation of the result."""
-        # Alone, because the parameters of a step may name classes that only type checkers import.
-        result = SimpleNamespace(
-            __annotations__={"return": self._signature.return_annotation}, __wrapped__=self.function
-        )
-        is_annotated = self._signature.return_annotation is not self._signature.empty
-        return typing.get_type_hints(result, include_extras=True)["return"] if is_annotated else Any
+        return self._type_of("return")
 
     def _check_arguments(self, /, *args: object, **options: object) -> None:
         if (shape := (len(args), *options)) == self._fitting_shape:
@@ -64,7 +59,7 @@ class Definition:
         what = f"the arguments of {self.name!r}"
 
         def to_json(value: object, name: str) -> msgspec.Raw:
-            return to_data(value, what, self._types.get(name, Any))
+            return to_data(value, what, self._type_of(name))
 
         self._check_arguments(*args, **(kwargs or {}))
         data = to_data(arguments.pack(*arguments.convert(self._signature, args, kwargs or {}, to_json)), what)
@@ -73,7 +68,7 @@ class Definition:
 
     def _decode_call(self, data: msgspec.Raw) -> tuple[list[Any], dict[str, Any]]:
         def from_json(value: msgspec.Raw, name: str) -> Any:
-            return decode(value, self._types.get(name, Any), f"the argument {name!r} of {self.name!r}")
+            return decode(value, self._type_of(name), f"the argument {name!r} of {self.name!r}")
 
         args, kwargs = arguments.unpack(data)
         self._check_arguments(*args, **kwargs)
