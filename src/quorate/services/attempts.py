@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import inspect
 import math
 import os
 import sys
@@ -124,7 +125,7 @@ class DroppableCoroutine:
 
     def drop(self) -> None:
         """Never continue the coroutine, and cancel its caller."""
-        if self._task and self._inner.cr_frame is not None:
+        if self._task and inspect.getcoroutinestate(self._inner) != inspect.CORO_CLOSED:
             _dropped.append(self._inner)
             self._is_dropped = self._task.cancel()
 

@@ -57,7 +57,7 @@ class ExecutorCalls(WorkAttempt):
         own = getattr(self.loop, "__dict__", None)
         if own is not None and not isinstance(own.get("run_in_executor"), _Wrapper):
             wrapper = _Wrapper(self.loop)
-            own.update(run_in_executor=wrapper, set_default_executor=wrapper.set_default)
+            vars(self.loop).update(run_in_executor=wrapper, set_default_executor=wrapper.set_default)
         self.is_open = True
         latest.set(self)
         if self.overseer is not None:

@@ -1,8 +1,6 @@
 """The configurations of text search, which turn tokens into lexemes."""
 
-import hashlib
 import importlib
-import inspect
 import re
 from collections.abc import Iterator
 from functools import cache, lru_cache
@@ -21,36 +19,13 @@ POSITION_MAX: Final = 16_383
 _STEMMED_BYTES_MAX: Final = 1000
 _WITHOUT_POSITION: Final = ("space", "tag", "markup")
 _HAS_DIGIT: Final = re.compile("[0-9]").search
-# Indexes store stems, so a stemmer is used only if its source is that of snowballstemmer 2.2.0.
-_DIGESTS: Final = {
-    "arabic": "642f6b85a85587ad",
-    "armenian": "be60dde37a70b78d",
-    "basque": "7144f1bb7dd990e8",
-    "catalan": "c087d09edc83ead0",
-    "danish": "e1c11f89e51bbd67",
-    "dutch": "e444426adee92b0b",
-    "english": "e26cec4c343475bd",
-    "finnish": "6a4a86a97cdcbec6",
-    "french": "62eb402ef0b6cd83",
-    "german": "5b39ce4943ee85b2",
-    "greek": "9976c8281f14867a",
-    "hindi": "6b0c9133d7d088b6",
-    "hungarian": "c91d1b18089c9a68",
-    "indonesian": "24cc2f5e814cb9b9",
-    "irish": "3efde40016ed1102",
-    "italian": "84df0c71ae6c96b5",
-    "lithuanian": "1c0128bcf315b929",
-    "norwegian": "6decb78f76faab65",
-    "portuguese": "33a7d7029edb741b",
-    "romanian": "0df652544559506e",
-    "russian": "35dcf2995e781eab",
-    "serbian": "e6c5fa905ca563cf",
-    "spanish": "3bf43a71d1c1ff88",
-    "swedish": "9773e1694695a643",
-    "tamil": "571a1132a8e98fed",
-    "turkish": "596498436ca2ef0e",
-    "yiddish": "a53b6ac01ccfadba",
-}
+# Indexes store stems, and other versions have other ones.
+_STEMMER_VERSION: Final = "2.2.0"
+_LANGUAGES: Final = (
+    *("arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french"),
+    *("german", "greek", "hindi", "hungarian", "indonesian", "irish", "italian", "lithuanian", "norwegian"),
+    *("portuguese", "romanian", "russian", "serbian", "spanish", "swedish", "tamil", "turkish", "yiddish"),
+)
 
 
 @function()
@@ -61,20 +36,20 @@ def _search_configuration() -> str:
 
 @cache
 def _stemmer_class(language: str) -> Any:
-    modules = [importlib.import_module(f"snowballstemmer.{name}") for name in ("basestemmer", f"{language}_stemmer")]
-    if not hashlib.sha256("".join(map(inspect.getsource, modules)).encode()).hexdigest().startswith(_DIGESTS[language]):
-        raise sql_error(
-            "55000", "text search needs other stemmers than the installed ones; install snowballstemmer==2.2.0"
-        )
-    return getattr(modules[1], f"{language.title()}Stemmer")
+    from importlib import metadata
+
+    if metadata.version("snowballstemmer") != _STEMMER_VERSION:
+        remedy = f"install snowballstemmer=={_STEMMER_VERSION}"
+        raise sql_error("55000", f"text search needs other stemmers than the installed ones; {remedy}")
+    return getattr(importlib.import_module(f"snowballstemmer.{language}_stemmer"), f"{language.title()}Stemmer")
 
 
 @lru_cache(maxsize=64)
 def configuration_named(name: str) -> str:
     """Return the plain name of a configuration, or refuse it."""
     plain = name.strip().lower().removeprefix("pg_catalog.").strip('"')
-    if plain != "simple" and plain not in _DIGESTS:
-        known = ", ".join(["simple", *_DIGESTS])
+    if plain != "simple" and plain not in _LANGUAGES:
+        known = ", ".join(["simple", *_LANGUAGES])
         raise sql_error("0A000", f'the text search configuration "{name}" is not supported; use one of {known}')
     return plain
 

@@ -108,7 +108,7 @@ def test_expression_gives_the_answer_of_postgresql(engine, peer, case):
     assert has_value
 
 
-@pytest.mark.parametrize("language", search_words._DIGESTS)
+@pytest.mark.parametrize("language", search_words._LANGUAGES)
 def test_configuration_has_the_stems_and_stop_words_of_postgresql(engine, peer, language):
     """The words are made of the endings that the stemmer knows."""
     tables = [table for name, table in vars(search_words._stemmer_class(language)).items() if name.startswith("a_")]
@@ -124,7 +124,8 @@ def test_configuration_has_the_stems_and_stop_words_of_postgresql(engine, peer, 
 def test_other_configurations_and_stemmers_are_refused(engine, monkeypatch):
     with pytest.raises(sqlite3.NotSupportedError, match='"nepali"'):
         computed(engine, "to_tsvector('nepali', '')")
-    monkeypatch.setitem(search_words._DIGESTS, "porter", "0" * 16)
+    monkeypatch.setattr(search_words, "_LANGUAGES", ["porter"])
+    monkeypatch.setattr(search_words, "_STEMMER_VERSION", "2.1.0")
     with pytest.raises(sqlite3.OperationalError, match="install snowballstemmer=="):
         computed(engine, "to_tsvector('porter', 'cats')")
 

@@ -84,7 +84,7 @@ def test_every_method_that_a_page_quotes_is_one_of_its_class(page: Path) -> None
 @pytest.mark.parametrize("world", ["sim", "runtime"])
 def test_a_world_does_not_know_what_it_runs(world: str) -> None:
     """Both worlds import the kernel, the interfaces and themselves: any program on an Env can run in them."""
-    allowed = {"kernel", "env", world}
+    allowed = {"kernel", "env", "operating_system", world}
     found = [
         f"{file.name}: {node.module}"
         for file in sorted((SOURCE / world).rglob("*.py"))

@@ -251,7 +251,8 @@ def like(original: Callable[..., Any], *, returns: object = None, **kinds: objec
         method.__doc__ = method.__doc__ and method.__doc__.replace("`async with", "`with").replace(
             "runs `async ", "runs `"
         )
-        if returns or kinds or original.__code__.co_varnames[0] != "self":  # a signature costs time at the import
+        is_method = "." in original.__qualname__
+        if returns or kinds or not is_method:  # a signature costs time at the import
             found = inspect.signature(original)
             first, *rest = found.parameters.values()
             rest = [one.replace(annotation=kinds.get(one.name, one.annotation)) for one in rest]
@@ -305,7 +306,8 @@ def blocking_function(
     function: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], kind: type[W]
 ) -> Callable[Concatenate[W, P], T]:
     """Like `blocking`, for a function of `quorate.sync` whose first argument is of this kind."""
-    name, method = function.__code__.co_varnames[0], blocking(function)
+    name = next(iter(inspect.signature(function).parameters))
+    method = blocking(function)
 
     def run(*args: Any, **options: Any) -> T:
         return method(options.pop(name), *args, **options) if name in options else method(*args, **options)

@@ -21,6 +21,7 @@ from quorate.lab.processes.children import die_with_parent
 from quorate.lab.real_locks.clients import LEASE_S
 from quorate.lab.systems import EtcdSystem, PostgresSystem, QuorateSystem, RedisSystem, StartedSystem, ZooKeeperSystem
 from quorate.lab.trials import find_leader, running, wait_until_served
+from quorate.operating_system import guard_child
 
 WAIT_S: Final = 3 * LEASE_S
 """How long the first holder is paused, or works after a restart, unless the second one gets the lock earlier."""
@@ -136,8 +137,9 @@ async def _started_holder(name: str, arguments: list[str], accesses: list[_Acces
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         start_new_session=True,
-        preexec_fn=die_with_parent if sys.platform == "linux" else None,
+        preexec_fn=die_with_parent,
     )
+    guard_child(process.pid)
     try:
         yield _Holder(name, process, accesses)
     finally:
