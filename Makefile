@@ -89,8 +89,21 @@ bench-parts: $(STAMP)
 	@$(BIN)/python -m benchmarks check
 	@$(BIN)/python -m benchmarks parts
 
-docs: $(STAMP)
-	@$(BIN)/python tools/build_docs.py
+# Sphinx has an environment of its own. A warning fails the build, such as for a broken link or an unlisted page.
+SITE := .cache/site
+$(SITE)/.ready: tools/site/requirements.lock tools/site/package-lock.json | $(BIN)/python
+	@echo "Installing the locked tools of the manual (once) ..."
+	@$(BIN)/python -m venv --clear $(SITE)
+	@$(SITE)/bin/pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r tools/site/requirements.lock
+	@cp tools/site/package.json tools/site/package-lock.json $(SITE)
+	@$(SITE)/bin/npm ci --prefix $(SITE) --loglevel error --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+docs: $(STAMP) $(SITE)/.ready
+	@rm -rf out/docs docs/reference/api
+	@$(BIN)/python tools/api_reference.py docs/reference/api
+	@$(SITE)/bin/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir tools/site --doctree-dir $(SITE)/trees . out/docs
+	@echo "The manual is in out/docs/index.html"
 
 # The checkers' hottest modules compiled from the same source (needs a C compiler), and back.
 fast: $(STAMP)

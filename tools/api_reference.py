@@ -1,4 +1,7 @@
-"""The API reference as Markdown, from signatures and docstrings. `build_docs.py` puts it into the site."""
+"""Write the API reference as Markdown, for `make docs`: python tools/api_reference.py FOLDER.
+
+Sphinx's autodoc would miss the handles that calls return but no module exports, and the generated synchronous classes.
+"""
 
 import contextlib
 import importlib
@@ -7,7 +10,11 @@ import re
 import sys
 import warnings
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
+
+import django
+from django.conf import settings
 
 # Modules below `quorate`. A name that several of them export is described in the first.
 MODULES = (
@@ -18,6 +25,12 @@ MODULES = (
     ".services.objects",
     ".client",
     ".sql",
+    ".sql.alchemy",
+    ".django",
+    ".django.tasks",
+    ".django.cache",
+    ".django.storage",
+    ".lab.prove",
     ".testing",
     ".resilience",
     ".sim",
@@ -29,6 +42,7 @@ MODULES = (
 )
 # Classes of these packages are described if a public function returns them, even if no module exports them.
 HANDLES = ("quorate.api", "quorate.client", "quorate.services", "quorate.sql", "quorate.workers")
+SIGNATURE_WIDTH = 100
 
 
 def is_ours(value: Any) -> bool:
@@ -37,12 +51,24 @@ def is_ours(value: Any) -> bool:
 
 def exports(module: Any) -> list[tuple[str, Any]]:
     """Return the public names of a module with their values, except deprecated ones."""
+    if not hasattr(module, "__all__"):  # a backend that Django's settings name
+        classes = inspect.getmembers(module, inspect.isclass)
+        return [
+            (name, kind) for name, kind in classes if kind.__module__ == module.__name__ and name.startswith("Quorate")
+        ]
     found = []
     with warnings.catch_warnings(action="error", category=DeprecationWarning):
         for name in sorted(module.__all__):
             with contextlib.suppress(DeprecationWarning):
                 found.append((name, getattr(module, name)))
     return found
+
+
+def shortened(text: str) -> str:
+    """Write the types and defaults of a signature as source code has them."""
+    text = re.sub(r"\b(?:quorate|typing|collections)(?:\.[a-z_]+)*\.| at 0x\w+", "", text)
+    text = re.sub(r"\*?<(?:class|function) '?([\w.]+)'?>", r"\1", text).replace("~", "")
+    return text.replace("float | str | datetime.timedelta", "Span")
 
 
 def signature(name: str, value: Any, *, is_method: bool = False) -> str:
@@ -55,23 +81,32 @@ def signature(name: str, value: Any, *, is_method: bool = False) -> str:
     found = found.replace(parameters=parameters)
     if inspect.isclass(value) or (hasattr(value, "__wrapped__") and not hasattr(value, "__signature__")):
         found = found.replace(return_annotation=found.empty)
-    text = re.sub(r"\b(?:quorate|typing|collections)(?:\.[a-z_]+)*\.| at 0x\w+", "", f"{name}{found}")
-    text = text.replace("float | str | datetime.timedelta", "Span")
+    text = shortened(f"{name}{found}")
+    if len(text) > SIGNATURE_WIDTH:
+        for parameter in parameters:
+            text = re.sub(rf"(\(|,) ?(?={re.escape(shortened(str(parameter)))}[,)])", "\\1\n    ", text, count=1)
     return f"async {text}" if inspect.iscoroutinefunction(value) else text
 
 
+def paragraph(text: str) -> str:
+    """Return a paragraph of a docstring as Markdown. A section such as `Args:` becomes a list."""
+    if re.match(r"(Args|Attributes|Options|Raises):\n {4}[\w*]+:", text):
+        return re.sub(r"\n {4}([\w*.]+):", r"\n- `\1`:", text)
+    if re.search(r"^( |>>>)", text, re.MULTILINE):
+        return f"````text\n{text}\n````"
+    return text
+
+
 def prose(value: Any) -> str:
-    """Return a docstring as Markdown. Paragraphs with indented lines or examples keep their layout."""
+    """Return a docstring as Markdown."""
     text = inspect.cleandoc(value.__doc__ or "") if inspect.isclass(value) else inspect.getdoc(value) or ""
-    parts = re.split(r"\n\n(?=\S)", text)
-    return "\n\n".join(
-        f"````text\n{part}\n````" if re.search(r"^( |>>>)", part, re.MULTILINE) else part for part in parts
-    )
+    return "\n\n".join(paragraph(part) for part in re.split(r"\n\n(?=\S)", text))
 
 
-def members(kind: type) -> Iterator[tuple[str, Any, bool]]:
+def members(kind: type, described: set[type]) -> Iterator[tuple[str, Any, bool]]:
     """Yield the name and value of each public method and property, and whether its first parameter is the object."""
-    names = dict.fromkeys(name for base in kind.__mro__ if is_ours(base) for name in vars(base))
+    inherited = {above for base in kind.__mro__[1:] if base in described for above in base.__mro__}
+    names = {name for base in kind.__mro__ if is_ours(base) and base not in inherited for name in vars(base)}
     for name in sorted(name for name in names if not name.startswith("_")):
         value = getattr(kind, name, None)
         if inspect.isroutine(value) or isinstance(value, property):
@@ -100,15 +135,16 @@ def blocking_classes() -> dict[str, type]:
     return {kind.__name__: kind for kind in classes if kind.__name__.startswith("Sync")}
 
 
-def section(name: str, value: Any, handles: list[type]) -> Iterator[str]:
+def section(name: str, value: Any, handles: list[type], described: set[type]) -> Iterator[str]:
     """Yield the paragraphs for a function or class, and add the classes that it returns to `handles`."""
     yield f"## {name}\n\n```python\n{signature(name, value)}\n```\n\n{prose(value)}"
     if not inspect.isclass(value):
         handles.extend(returned(value))
         return
+    described.add(value)
     if bases := [f"`{base.__name__}`" for base in value.__bases__ if is_ours(base)]:
         yield f"Derives from {', '.join(bases)}."
-    for key, member, is_method in members(value):
+    for key, member, is_method in members(value, described):
         call = key if isinstance(member, property) else signature(key, member, is_method=is_method)
         yield f"### {name}.{key}\n\n```python\n{call}\n```\n\n{prose(member)}"
         handles.extend(returned(member))
@@ -125,16 +161,24 @@ def pages() -> dict[str, str]:
         for _name, value in values:
             owners.setdefault(id(value), module.__name__)
     found = {}
+    described: set[type] = set()  # their methods are not repeated for subclasses
     for module, values in exported.items():
         parts, handles = [], []
         for name, value in values:
             if owners[id(value)] == module.__name__ and (inspect.isclass(value) or inspect.isroutine(value)):
-                parts += section(name, value, handles)
+                parts += section(name, value, handles, described)
         for kind in handles:  # grows meanwhile
             if id(kind) not in owners:
                 owners[id(kind)] = module.__name__
-                parts += section(kind.__name__, kind, handles)
-        names = re.findall(r"^## (\w+)$", "\n".join(parts), re.MULTILINE)
-        contents = " · ".join(f"[{name}](#{name.lower()})" for name in names)
-        found[module.__name__] = "\n\n".join([f"# {module.__name__}", prose(module), contents, *parts]) + "\n"
+                parts += section(kind.__name__, kind, handles, described)
+        found[module.__name__] = "\n\n".join([f"# {module.__name__}", prose(module), *parts]) + "\n"
     return found
+
+
+if __name__ == "__main__":
+    settings.configure()  # the backends cannot be imported without settings
+    django.setup()
+    folder = Path(sys.argv[1])
+    folder.mkdir(exist_ok=True)
+    for module_name, page in pages().items():
+        (folder / f"{module_name}.myst").write_text(page, encoding="utf-8")

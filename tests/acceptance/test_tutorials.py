@@ -1,49 +1,50 @@
 """The commands and programs of the tutorials work as they are written, and print what their comments say."""
 
-import contextlib
-import os
 import re
-import shlex
-import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from quorate.lab.processes.programs import program
 from quorate.runtime import free_address
+from tests.acceptance.tutorials import follow
+from tests.contract.postgresql.server import new_database
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 DOCS = Path(__file__).parents[2] / "docs"
-START = (DOCS / "start/keys-and-jobs.md").read_text("utf-8")
+START = (DOCS / "start/without-django.md").read_text("utf-8")
 
 
 def blocks(text, language):
     return re.findall(rf"```{language}\n(.*?)```", text, re.DOTALL)
 
 
-def follow(text, directory):
-    """Write the files that a page names in their first line, and run its commands. Return the number of checks."""
-    for code in blocks(text, "python"):
-        if named := re.match(r"# (\w+\.py)\n", code):
-            (directory / named[1]).write_text(code, "utf-8")
-    script = "".join(blocks(text, "sh"))
-    script, check_count = re.subn(r"(.*)    # prints (.*)", lambda line: check(*line.groups()), script)
-    variables = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "PYTEST_"))}
-    variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), variables["PATH"]])
-    with subprocess.Popen(["bash", "-exc", script], cwd=directory, env=variables, start_new_session=True) as shell:
-        try:
-            assert shell.wait(500) == 0
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
-    return check_count
+@pytest.fixture
+def three_steps(monkeypatch):
+    """Give the pages of the three steps with free ports, and point libpq to a private PostgreSQL."""
+    program("curl", package="curl")
+    program("psql", package="postgresql")
+    cluster, site = (str(free_address().port) for _ in range(2))
+    names = ("find-races", "replace-redis-and-celery", "move-your-tables")
+    pages = [(DOCS / "start" / f"{name}.md").read_text("utf-8") for name in names]
+    with new_database() as url:
+        for name in ("host", "port", "user"):
+            monkeypatch.setenv(f"PG{name.upper()}", conninfo_to_dict(url)[name])
+        # The default template of that server has the simulator's clock.
+        used = {"6380": cluster, "8000": site, "createdb": "createdb -T template0"}
+        yield [re.sub("|".join(used), lambda written: used[written[0]], page) for page in pages]
 
 
-def check(command, expected):
-    return f'said=$({command}); grep -wF {shlex.quote(expected)} <<< "$said"'
+def test_a_shop_takes_the_three_steps(three_steps, tmp_path):
+    assert follow("".join(three_steps), tmp_path) == 13
+
+
+@pytest.mark.soak
+def test_the_tables_move_without_the_other_steps(three_steps, tmp_path):
+    shop = three_steps[0].partition("## Search for races")[0]
+    assert follow(shop + three_steps[2], tmp_path) == 5
 
 
 def test_the_first_program_and_its_test_run(tmp_path):

@@ -63,7 +63,7 @@ unfenced = Scenario(kind="lock")
 
 @pytest.fixture(autouse=True)
 def project(tmp_path, monkeypatch):
-    page = (DOCS / "start/keys-and-jobs.md").read_text() + (DOCS / "testing/race-tests.md").read_text()
+    page = (DOCS / "start/without-django.md").read_text() + (DOCS / "testing/race-tests.md").read_text()
     for name, text in [*re.findall(r"```python\n# (\w*shop\.py)\n(.*?)```", page, re.DOTALL), *FILES.items()]:
         (tmp_path / name).write_text(text)
     monkeypatch.chdir(tmp_path)
