@@ -84,7 +84,6 @@ _OF_SCHEMA: Final = (
 )
 _OF_RELATION: Final = (
     "pg_get_viewdef({}) -> text",
-    "pg_get_viewdef({}, bool) -> text",
     "pg_indexes_size({}) -> int8",
     "pg_relation_size({}) -> int8",
     "pg_table_size({}) -> int8",
@@ -96,6 +95,7 @@ for _heading in _OF_SCHEMA:
 for _name in ("regclass", "oid"):
     for _heading in _OF_RELATION:
         declare(_heading.format(_name), f"pg_catalog('{_heading.partition('(')[0]}', CAST({{0}} AS INTEGER))")
+    declare(f"pg_get_viewdef({_name}, bool) -> text", "pg_catalog('pg_get_viewdef', CAST({0} AS INTEGER), {1})")
     declare(f"pg_partition_ancestors({_name}) -> relid regclass", "'[]'", "set")  # no table has partitions
 declare("nextval(regclass) -> int8", f"pg_nextval(substr({{0}}, {_NAME_START + 1}))")
 declare("currval(regclass) -> int8", f"pg_currval(substr({{0}}, {_NAME_START + 1}))")

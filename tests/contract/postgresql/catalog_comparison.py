@@ -60,7 +60,7 @@ READINGS = {
     "atttypmod": "{0}, format_type(atttypid, {0})",
 }
 # They describe files, or the rules that PostgreSQL makes of a view.
-LEFT_OUT = ("oid", "relpages", "reltoastrelid", "relhasrules", "definition", "view_definition")
+LEFT_OUT = ("oid", "relpages", "reltoastrelid", "relhasrules")
 
 
 def query_of(table):

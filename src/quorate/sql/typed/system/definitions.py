@@ -1,4 +1,4 @@
-"""The texts of defaults, constraints, indexes and views, in PostgreSQL's spelling."""
+"""The texts of defaults, constraints and indexes, in PostgreSQL's spelling."""
 
 import json
 import sqlite3
@@ -20,12 +20,6 @@ from quorate.sqlvalues import TEXT, labels_of, quote_ident
 
 def _names(names: Iterable[str]) -> str:
     return f"({', '.join(map(quote_ident, names))})"
-
-
-def view_text(view: PgRelation) -> str | None:
-    """Return the query of a view, as it was written."""
-    query = view.table.query or view.table.materialized_query
-    return f" {query};" if query and view.has_rows else None
 
 
 def index_columns(objects: SchemaObjects, relation: PgRelation) -> list[ColumnDefinition]:

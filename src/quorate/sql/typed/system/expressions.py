@@ -23,6 +23,8 @@ from quorate.sql.typed.system.type_names import type_text
 from quorate.sql.typed.terms import compile_term
 from quorate.sqlvalues import BOOL, DYNAMIC, FORMS, TEXT, UNKNOWN, SqlType, labels_of, quote_ident
 
+LINE: Final = "\0"
+"""Stands for a new line until a text is complete, because those in literals must not be indented."""
 _COMPARISONS: Final = {
     **{one: one for one in ("=", "<>", "<", "<=", ">", ">=")},
     "is not": "IS DISTINCT FROM",
@@ -50,7 +52,7 @@ _SIDES: Final = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 _CLOCKS: Final = ("current_timestamp", "localtimestamp", "current_date", "current_time", "localtime")
 
 
-class _Shape(Enum):
+class Shape(Enum):
     """What decides about the parentheses of a pretty text."""
 
     ATOM = auto()
@@ -63,15 +65,17 @@ class _Shape(Enum):
     OR = auto()
 
 
-_ARITHMETIC: Final = {"+": _Shape.SUM, "-": _Shape.SUM, "*": _Shape.PRODUCT, "/": _Shape.PRODUCT, "%": _Shape.PRODUCT}
-_VALUES: Final = (_Shape.PRODUCT, _Shape.SUM, _Shape.OPERATOR)
+_ARITHMETIC: Final = {"+": Shape.SUM, "-": Shape.SUM, "*": Shape.PRODUCT, "/": Shape.PRODUCT, "%": Shape.PRODUCT}
+_VALUES: Final = (Shape.PRODUCT, Shape.SUM, Shape.OPERATOR)
 
 
-class _Piece(NamedTuple):
+class Piece(NamedTuple):
+    """A printed term."""
+
     text: str
     # As in pg_type. If it is unknown, the text is a literal or NULL that still lacks its cast.
     type: str
-    shape: _Shape = _Shape.ATOM
+    shape: Shape = Shape.ATOM
 
 
 def expression_text(
@@ -83,11 +87,21 @@ def expression_text(
         unit = Unit(relations, compile_term, compile_query, is_stored=True)
         with in_zone(""):
             scope = Scope(unit, None, [Source.of(one, name, name) for name, one in tables.items()])
-            printer = _Printer(scope, relations.enums(), Reader(source).words, is_pretty=is_pretty)
+            printer = TermPrinter(scope, relations.enums(), Reader(source).words, is_pretty=is_pretty)
             piece = printer.piece(term)
-        return printer.converted(piece, target).text if piece.type == UNKNOWN.name else piece.text
+        return with_lines(printer.converted(piece, target).text if piece.type == UNKNOWN.name else piece.text)
     except sqlite3.Error:
         return source if is_pretty else f"({source})"
+
+
+def indented(text: str, width: int) -> str:
+    """Indent all lines but the first."""
+    return text.replace(LINE, LINE + " " * width)
+
+
+def with_lines(text: str) -> str:
+    """Complete a text."""
+    return "\n".join(one.rstrip(" ") for one in text.split(LINE))
 
 
 def _constant_text(text: str, kind: SqlType) -> str:
@@ -101,7 +115,7 @@ def _constant_text(text: str, kind: SqlType) -> str:
     return f"{literal(text)}::{type_text(kind)}"
 
 
-def _common(pieces: Sequence[_Piece]) -> str:
+def common_type(pieces: Sequence[Piece]) -> str:
     """Return the type of CASE and its relatives."""
     known = [one.type for one in pieces if one.type != UNKNOWN.name] or [TEXT.name]
     if len({*known}) == 1 or {*known} <= {"varchar", "bpchar", TEXT.name}:
@@ -111,13 +125,13 @@ def _common(pieces: Sequence[_Piece]) -> str:
     return name
 
 
-def _compared_types(*pieces: _Piece) -> tuple[str, str]:
+def _compared_types(*pieces: Piece) -> tuple[str, str]:
     left, right = (one.type for one in pieces)
     if any({left, right} <= family for family in _FAMILIES):
         return left, right
     if UNKNOWN.name not in (left, right) and (left in _FLOATS or right in _FLOATS):
         return (left, "float8") if left in _FLOATS else ("float8", right)
-    name = _common(pieces)
+    name = common_type(pieces)
     if {left, right} == {"varchar", "bpchar"}:
         name = "bpchar"
     elif name == "varchar" or TEXT.name in (left, right):
@@ -125,7 +139,9 @@ def _compared_types(*pieces: _Piece) -> tuple[str, str]:
     return name, name
 
 
-class _Printer:
+class TermPrinter:
+    """Prints the terms of one scope."""
+
     def __init__(
         self, scope: Scope, enums: Mapping[str, tuple[str, ...]], words: list[str], *, is_pretty: bool
     ) -> None:
@@ -142,37 +158,39 @@ class _Printer:
         name = self._enums.get(labels_of(value.collation), "varchar" if value.is_varchar else value.type.element.name)
         return f"{name}[]" if value.type.is_array else name
 
-    def _grouped(self, text: str, kind: str, shape: _Shape = _Shape.OPERATOR) -> _Piece:
-        return _Piece(text if self._is_pretty else f"({text})", kind, shape)
+    def _grouped(self, text: str, kind: str, shape: Shape = Shape.OPERATOR) -> Piece:
+        return Piece(text if self._is_pretty else f"({text})", kind, shape)
 
-    def _operand(self, piece: _Piece, *bare: _Shape) -> str:
-        return f"({piece.text})" if self._is_pretty and piece.shape not in (_Shape.ATOM, *bare) else piece.text
+    def _operand(self, piece: Piece, *bare: Shape) -> str:
+        return f"({piece.text})" if self._is_pretty and piece.shape not in (Shape.ATOM, *bare) else piece.text
 
-    def converted(self, piece: _Piece, name: str, modifiers: tuple[int, ...] = ()) -> _Piece:
+    def converted(self, piece: Piece, name: str, modifiers: tuple[int, ...] = ()) -> Piece:
+        """Return a term with a cast, unless it has that type."""
         kind = SqlType(name, modifiers)
         if piece.type == name and not modifiers:
             return piece
         if piece.type == UNKNOWN.name and piece.text != "NULL":
-            return _Piece(_constant_text(Reader(piece.text).string(), kind), name)
+            return Piece(_constant_text(Reader(piece.text).string(), kind), name)
         text = self._operand(piece) if self._is_pretty or piece.text == "NULL" else f"({piece.text})"
-        return _Piece(f"{text}::{type_text(kind)}", name)
+        return Piece(f"{text}::{type_text(kind)}", name)
 
-    def _listed(self, pieces: Sequence[_Piece], kind: str) -> str:
+    def _listed(self, pieces: Sequence[Piece], kind: str) -> str:
         return ", ".join(self.converted(one, kind).text for one in pieces)
 
-    def piece(self, term: nodes.Term) -> _Piece:
+    def piece(self, term: nodes.Term) -> Piece:
+        """Print a term, or raise an error for a rare form."""
         match term:
             case nodes.Constant(None | str() as value):
-                return _Piece(literal(value), UNKNOWN.name)
+                return Piece(literal(value), UNKNOWN.name)
             case nodes.Constant(int() | Decimal() as number):
-                return _Piece(_constant_text(str(number), SqlType(self._type(term))), self._type(term))
+                return Piece(_constant_text(str(number), SqlType(self._type(term))), self._type(term))
             case nodes.Reference():
                 name = self._scope.value(term).name
                 is_call = term.is_keyword and not self._scope.own_columns(name)
                 row = f"{term.table}." if len(self._scope.sources) > 1 and term.table else ""
-                return _Piece(name.upper() if is_call else row + quote_ident(name), self._type(term))
+                return Piece(name.upper() if is_call else row + quote_ident(name), self._type(term))
             case nodes.Star(table):
-                return _Piece(f"{table}.*", "record")
+                return Piece(f"{table}.*", "record")
             case nodes.Case():
                 return self._case(term)
             case nodes.Cast():
@@ -185,34 +203,35 @@ class _Printer:
                 return self._quantified(self.piece(left), f"{operator} {'ALL' if is_all else 'ANY'}", self.piece(right))
         raise unsupported("printing this expression")
 
-    def _cast(self, term: nodes.Cast) -> _Piece:
+    def _cast(self, term: nodes.Cast) -> Piece:
         name = self._type(term)
         if term.name in _CLOCKS:
-            return _Piece(term.name.upper() + "".join(f"({one})" for one in term.type.modifiers), name)
+            return Piece(term.name.upper() + "".join(f"({one})" for one in term.type.modifiers), name)
         if isinstance(term.term, nodes.Operation) and term.term.name == "array" and term.type.is_array:
             if term.type.modifiers or not term.term.operands:
                 inner = ", ".join(self.piece(one).text for one in term.term.operands)
-                return _Piece(f"ARRAY[{inner}]::{type_text(SqlType(name, term.type.modifiers))}", name)
+                return Piece(f"ARRAY[{inner}]::{type_text(SqlType(name, term.type.modifiers))}", name)
             return self._array(term.term.operands, name.removesuffix("[]"))
         return self.converted(self.piece(term.term), name, term.type.modifiers)
 
-    def _case(self, term: nodes.Case) -> _Piece:
+    def _case(self, term: nodes.Case) -> Piece:
         otherwise, *results = map(self.piece, [term.otherwise, *(result for _, result in term.branches)])
-        kind = _common([otherwise, *results])
+        kind = common_type([otherwise, *results])
         lines = ["", f"CASE {self.piece(term.subject).text}" if term.subject else "CASE"]
         for (condition, _), result in zip(term.branches, results, strict=True):
             test = self._compared([term.subject, condition])[1] if term.subject else self.piece(condition)
             lines.append(f"    WHEN {test.text} THEN {self.converted(result, kind).text}")
-        return _Piece("\n".join([*lines, f"    ELSE {self.converted(otherwise, kind).text}", "END"]), kind)
+        lines += [f"    ELSE {self.converted(otherwise, kind).text}", "END"]
+        return Piece(LINE.join(indented(one, 4) for one in lines), kind)
 
-    def _array(self, items: list[nodes.Term], kind: str = "") -> _Piece:
+    def _array(self, items: list[nodes.Term], kind: str = "") -> Piece:
         pieces = list(map(self.piece, items))
         if any(one.type.endswith("[]") for one in pieces):
             raise unsupported("printing nested arrays")
-        kind = kind or _common(pieces)
-        return _Piece(f"ARRAY[{self._listed(pieces, kind)}]", f"{kind}[]")
+        kind = kind or common_type(pieces)
+        return Piece(f"ARRAY[{self._listed(pieces, kind)}]", f"{kind}[]")
 
-    def _arguments(self, term: nodes.Term, operands: list[nodes.Term]) -> list[_Piece]:
+    def _arguments(self, term: nodes.Term, operands: list[nodes.Term]) -> list[Piece]:
         """Return the arguments of a call with the types that its form takes."""
         pieces = list(map(self.piece, operands))
         if (call := self._scope.value(term).call) is None or len(call[1]) != len(pieces):
@@ -225,44 +244,44 @@ class _Printer:
                 pieces[place] = self.converted(piece, value.type.name)
         return pieces
 
-    def _call(self, term: nodes.FunctionCall) -> _Piece:
+    def _call(self, term: nodes.FunctionCall) -> Piece:
         name = term.name
         if name in ("coalesce", "greatest", "least"):
             pieces = list(map(self.piece, term.arguments))
-            return _Piece(f"{name.upper()}({self._listed(pieces, _common(pieces))})", _common(pieces))
+            return Piece(f"{name.upper()}({self._listed(pieces, common_type(pieces))})", common_type(pieces))
         if name in _RANGES:  # only an exclusion constraint can have one
             kinds = (_RANGES[name], _RANGES[name], TEXT.name)
             bounds = map(self.converted, map(self.piece, term.arguments), kinds)
-            return _Piece(f"{name}({', '.join(one.text for one in bounds)})", name)
+            return Piece(f"{name}({', '.join(one.text for one in bounds)})", name)
         if name == "nullif":
             left, right = self._compared(term.arguments)
-            return _Piece(f"NULLIF({left.text}, {right.text})", left.type)
+            return Piece(f"NULLIF({left.text}, {right.text})", left.type)
         if name == "extract" and isinstance(field := term.arguments[0], nodes.Constant) and str(field.value).isalpha():
-            return _Piece(f"EXTRACT({field.value!s} FROM {self.piece(term.arguments[1]).text})", self._type(term))
+            return Piece(f"EXTRACT({field.value!s} FROM {self.piece(term.arguments[1]).text})", self._type(term))
         if " " in name:
             raise unsupported("printing this call")
         texts = [one.text for one in self._arguments(term, term.arguments)]
         if name == "timezone" and name not in self._words:
             zone, moment = map(self._operand, self._arguments(term, term.arguments))
-            return _Piece(f"({moment} AT TIME ZONE {zone})", self._type(term))
+            return Piece(f"({moment} AT TIME ZONE {zone})", self._type(term))
         if name in _SIDES and name not in self._words:
             trimmed = self.piece(term.arguments[0])
             text = texts[0] if trimmed.type == UNKNOWN.name else trimmed.text
-            return _Piece(f"TRIM({' '.join([_SIDES[name], *texts[1:]])} FROM {text})", self._type(term))
+            return Piece(f"TRIM({' '.join([_SIDES[name], *texts[1:]])} FROM {text})", self._type(term))
         match term.arguments:
             case [nodes.Constant(str(first)) | nodes.Cast(nodes.Constant(str(first))), *others]:
                 if name in ("nextval", "currval"):
                     texts[0] = f"{literal(quote_ident(Reader(first).table_name()))}::regclass"
                 elif name in _WITH_CONFIGURATION and others:
                     texts[0] = f"{literal(first.removeprefix('pg_catalog.'))}::regconfig"
-        return _Piece(f"{quote_ident(name)}({', '.join(texts)})", self._type(term))
+        return Piece(f"{quote_ident(name)}({', '.join(texts)})", self._type(term))
 
-    def _operation(self, term: nodes.Operation) -> _Piece:
+    def _operation(self, term: nodes.Operation) -> Piece:
         match term.name, term.operands:
             case "-", [nodes.Constant(Decimal() as number)]:
                 return self.piece(nodes.Constant(number.copy_negate()))
             case "subscript", [nodes.Reference() as array, place]:
-                return _Piece(f"{self.piece(array).text}[{self.piece(place).text}]", self._type(term))
+                return Piece(f"{self.piece(array).text}[{self.piece(place).text}]", self._type(term))
             case "array", items:
                 return self._array(items)
             case "not", [nodes.Operation("in", [left, *items])]:
@@ -278,21 +297,21 @@ class _Printer:
                 return self._grouped(f"{self._operand(self.piece(inner))} {test}", BOOL.name)
         return self._operator(term)
 
-    def _logic(self, term: nodes.Operation) -> _Piece:
+    def _logic(self, term: nodes.Operation) -> Piece:
         pieces = [self.converted(self.piece(one), BOOL.name) for one in term.operands]
-        shape = _Shape[term.name.upper()]
-        if shape is _Shape.NOT:
+        shape = Shape[term.name.upper()]
+        if shape is Shape.NOT:
             return self._grouped(f"NOT {self._operand(pieces[0], *_VALUES)}", BOOL.name, shape)
         if len(pieces) == 1:
             return pieces[0]
-        texts = [self._operand(one, *_VALUES, _Shape.NOT, _Shape.AND, shape) for one in pieces]
+        texts = [self._operand(one, *_VALUES, Shape.NOT, Shape.AND, shape) for one in pieces]
         return self._grouped(f" {shape.name} ".join(texts), BOOL.name, shape)
 
-    def _compared(self, operands: list[nodes.Term]) -> list[_Piece]:
+    def _compared(self, operands: list[nodes.Term]) -> list[Piece]:
         pieces = list(map(self.piece, operands))
         return list(map(self.converted, pieces, _compared_types(*pieces)))
 
-    def _operator(self, term: nodes.Operation) -> _Piece:
+    def _operator(self, term: nodes.Operation) -> Piece:
         name = term.name
         if name == "is":
             return self._logic(nodes.Operation("not", [nodes.Operation("is not", term.operands)]))
@@ -305,20 +324,20 @@ class _Printer:
             left, right = self._compared(term.operands)
         else:
             left, right = self._arguments(nodes.Operation(name.removeprefix("!"), term.operands), term.operands)
-        shape = _ARITHMETIC.get(name, _Shape.OPERATOR)
-        tighter = [_Shape.PRODUCT] if shape is _Shape.SUM else []
+        shape = _ARITHMETIC.get(name, Shape.OPERATOR)
+        tighter = [Shape.PRODUCT] if shape is Shape.SUM else []
         alike = [shape] if name in _ARITHMETIC else []
         texts = self._operand(left, *tighter, *alike), _COMPARISONS.get(name, name), self._operand(right, *tighter)
         return self._grouped(" ".join(texts), kind, shape)
 
-    def _membership(self, left: nodes.Term, items: list[nodes.Term], operator: str, quantifier: str) -> _Piece:
+    def _membership(self, left: nodes.Term, items: list[nodes.Term], operator: str, quantifier: str) -> Piece:
         if len(items) == 1:
             return self._operator(nodes.Operation(operator, [left, *items]))
-        kind = _common(list(map(self.piece, [left, *items])))
+        kind = common_type(list(map(self.piece, [left, *items])))
         return self._quantified(self.piece(left), f"{operator} {quantifier}", self._array(items, kind))
 
-    def _quantified(self, left: _Piece, operator: str, array: _Piece) -> _Piece:
+    def _quantified(self, left: Piece, operator: str, array: Piece) -> Piece:
         own, other = _compared_types(left, array._replace(type=array.type.removesuffix("[]")))
         right = self._operand(self.converted(array, f"{other}[]"))
         text = f"{self._operand(self.converted(left, own))} {operator} ({right})"
-        return self._grouped(text, BOOL.name, _Shape.QUANTIFIED)
+        return self._grouped(text, BOOL.name, Shape.QUANTIFIED)

@@ -6,10 +6,11 @@ from quorate.sql.databases.store import store_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import IndexPart
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.system.definitions import DefinitionTexts, view_text
+from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
+from quorate.sql.typed.system.view_texts import view_text
 from quorate.sqlcore import quoted
 from quorate.sqlvalues import dumped, sql_error
 
@@ -92,9 +93,9 @@ def _index_text(snapshot: CatalogSnapshot, oid: int, number: int = 0, is_pretty:
 
 
 @catalog_function("pg_get_viewdef")
-def _view_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
+def _view_text(snapshot: CatalogSnapshot, oid: int, is_pretty: int = 0) -> str | None:
     relation = snapshot.objects.by_oid.get(oid)
-    return None if relation is None else view_text(relation)
+    return None if relation is None else view_text(snapshot.objects.catalog, relation, is_pretty=bool(is_pretty))
 
 
 # -- sizes --------

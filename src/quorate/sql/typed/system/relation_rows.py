@@ -8,7 +8,7 @@ from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
 from quorate.sql.typed.schema.texts import columns_of
-from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns, view_text
+from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import (
     MATERIALIZED,
@@ -24,6 +24,7 @@ from quorate.sql.typed.system.objects import (
 )
 from quorate.sql.typed.system.operator_classes import METHODS, operator_class_oid
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, relation_rows
+from quorate.sql.typed.system.view_texts import view_text
 from quorate.sql.typed.type_oids import PG_TYPES
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import BOOL, INT8, alias_form, dumped
@@ -314,7 +315,9 @@ def _stored_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Ro
 @relation_rows("pg_views", "viewname")
 def _view_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     if relation.kind == VIEW:
-        yield _named(snapshot, relation, "view") | {"definition": view_text(relation)}
+        yield _named(snapshot, relation, "view") | {
+            "definition": cache(partial(view_text, snapshot.objects.catalog, relation))
+        }
 
 
 @relation_rows("pg_matviews", "matviewname")
@@ -323,7 +326,7 @@ def _materialized_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Itera
         yield _named(snapshot, relation, "matview") | {
             "hasindexes": bool(relation.dependents),
             "ispopulated": relation.table.is_populated,
-            "definition": view_text(relation),
+            "definition": cache(partial(view_text, snapshot.objects.catalog, relation)),
         }
 
 

@@ -1,14 +1,15 @@
 """The rows of information_schema."""
 
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition
-from quorate.sql.typed.system.definitions import DefinitionTexts, view_text
+from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, TABLE, TEMPORARY, VIEW, PgRelation, Row, has_default
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows, relation_rows
+from quorate.sql.typed.system.view_texts import view_text
 from quorate.sql.typed.type_oids import PG_TYPES
 from quorate.sqlcore import folded
 from quorate.sqlvalues import SqlType
@@ -54,7 +55,7 @@ def _tables(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
 def _views(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     if relation.kind == VIEW:
         yield _table(snapshot, relation) | {
-            "view_definition": view_text(relation),
+            "view_definition": cache(partial(view_text, snapshot.objects.catalog, relation)),
             "is_updatable": "NO",
             "is_insertable_into": "NO",
         }

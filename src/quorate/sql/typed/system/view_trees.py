@@ -1,0 +1,88 @@
+"""Finds out what the names in the source of a view refer to."""
+
+import sqlite3
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from quorate.sql.typed import nodes
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.queries import compile_query
+from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.schema.texts import QUERY_PREFIX
+from quorate.sql.typed.scopes import Scope, Unit
+from quorate.sql.typed.terms import compile_term
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import Tokens, folded
+
+
+class _EarlierTables:
+    """The `Relations` that a view was compiled for. They lack the columns that its `*` must not find."""
+
+    def __init__(self, catalog: Catalog, definition: str) -> None:
+        tokens = Tokens(definition)
+        self._catalog = catalog
+        # A compiled text has a qualifier before each column. That is the name of a table, or an alias after it.
+        self._read = {(tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == "."}
+        self._aliases = [
+            (tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == "as"
+        ]
+
+    def relation(self, name: str) -> Relation | None:
+        if (table := self._catalog.relation(name)) is None:
+            return None
+        qualifiers = {name, *(alias for origin, alias in self._aliases if origin == name)}
+        columns = list(table.columns.items())
+        # New columns come last.
+        while len(columns) > 1 and not any((one, columns[-1][0]) in self._read for one in qualifiers):
+            columns.pop()
+        return table._replace(columns=dict(columns), query="", term_indexes=())
+
+    def enums(self) -> Mapping[str, tuple[str, ...]]:
+        return self._catalog.enums()
+
+
+class ViewTree(NamedTuple):
+    """A query, and what the compiler has found out about it."""
+
+    query: nodes.Query
+    unit: Unit
+
+    def terms(self) -> Iterator[object]:
+        """Yield all nodes, with the columns that `*` stands for."""
+        return walk([self.query, [one.term for outputs in self.unit.outputs.values() for one in outputs]])
+
+    def read_columns(self) -> set[tuple[str, str]]:
+        """Return the folded names of tables and their columns. A table of which it uses none has the empty text."""
+        found = set()
+        for node in self.terms():
+            mark = self.unit.facts.mark(node)
+            for source, place in mark.origins if mark.role is Role.COLUMN else ():
+                if source.relation is not None and place is not None:
+                    found.add((folded(source.relation.name), list(source.relation.columns)[place]))
+        others = {folded(one.name) for one in self.unit.tables} - {table for table, _ in found}
+        return found | {(name, "") for name in others}
+
+
+def stored_text(view: TableDefinition, catalog: Catalog) -> str:
+    """Return the definition that SQLite has for the query of a view or a materialized view."""
+    return catalog.by_name[folded(QUERY_PREFIX + view.name if view.materialized_query else view.name)].sql
+
+
+def view_tree(view: TableDefinition, catalog: Catalog) -> ViewTree | None:
+    """Return None for a view that uses what only SQLite has."""
+    if not view.is_typed:
+        return None
+    for relations in (_EarlierTables(catalog, stored_text(view, catalog)), catalog):
+        try:
+            query = Parser(view.query or view.materialized_query).query()
+            unit = Unit(relations, compile_term, compile_query, tree=query, is_stored=True)
+            with in_zone(""):
+                if len(Scope(unit).rows(query).columns) == len(view.columns):
+                    return ViewTree(query, unit)
+        except sqlite3.Error:  # the compiler has left out a column that the source names
+            continue
+    return None
