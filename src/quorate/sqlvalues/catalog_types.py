@@ -96,6 +96,10 @@ for _name in ("regclass", "oid"):
     for _heading in _OF_RELATION:
         declare(_heading.format(_name), f"pg_catalog('{_heading.partition('(')[0]}', CAST({{0}} AS INTEGER))")
     declare(f"pg_get_viewdef({_name}, bool) -> text", "pg_catalog('pg_get_viewdef', CAST({0} AS INTEGER), {1})")
+    declare(
+        f"pg_index_column_has_property({_name}, int4, text) -> bool",
+        "pg_catalog('pg_index_column_has_property', CAST({0} AS INTEGER), {1}, {2})",
+    )
     declare(f"pg_partition_ancestors({_name}) -> relid regclass", "'[]'", "set")  # no table has partitions
 declare("nextval(regclass) -> int8", f"pg_nextval(substr({{0}}, {_NAME_START + 1}))")
 declare("currval(regclass) -> int8", f"pg_currval(substr({{0}}, {_NAME_START + 1}))")
@@ -107,7 +111,7 @@ for _name, _user, _object in product(_WITH_PRIVILEGES, ("", "text,", "oid,"), ("
         f"has_{_name}_privilege({_user} {_object}, text) -> bool", f"pg_catalog('has_privilege', '{_name}', {{all}})"
     )
 declare("getdatabaseencoding() -> name", "('UTF8')")
-declare("pg_tablespace_location(oid) -> text", "('')")
+declare("pg_tablespace_location(oid) -> text", "substr('', {0})")
 # The catalog has an expression as a JSON array of its plain and its pretty text.
 declare("pg_get_expr(text, oid) -> text", "({0} ->> 0)")
 declare("pg_get_expr(text, oid, bool) -> text", "({0} ->> {2})")

@@ -66,7 +66,7 @@ COMMENT ON INDEX by_time IS 'For reports';
 COMMENT ON CONSTRAINT known_state ON orders IS 'See the model';
 CREATE MATERIALIZED VIEW totals AS SELECT customer_id, count(*) FROM orders GROUP BY 1 WITH NO DATA;
 CREATE UNIQUE INDEX ON totals (customer_id);
-CREATE FUNCTION shop_tax(price numeric, mood, country varchar DEFAULT 'de') RETURNS numeric LANGUAGE sql IMMUTABLE STRICT AS 'SELECT price / 5';
+CREATE FUNCTION shop_tax(price numeric, mood, country varchar DEFAULT 'de') RETURNS numeric LANGUAGE sql IMMUTABLE STRICT SECURITY DEFINER PARALLEL SAFE COST 5 SET search_path = public, pg_temp AS 'SELECT price / 5';
 CREATE FUNCTION shop_note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
 CREATE TRIGGER changed BEFORE UPDATE OF email, born ON customer FOR EACH ROW WHEN (OLD.* IS DISTINCT FROM NEW.* AND NEW.email <> '') EXECUTE FUNCTION shop_note('a', 1);
 CREATE TRIGGER added AFTER INSERT ON customer REFERENCING NEW TABLE AS fresh EXECUTE FUNCTION shop_note();

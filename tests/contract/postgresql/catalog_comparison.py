@@ -21,6 +21,7 @@ FILTERS = {
     "information_schema.routines": "routine_name LIKE 'shop%'",
     "information_schema.triggers": "true",
     "pg_enum": "true",
+    "pg_rewrite": f"ev_class {OWN}",
     "pg_type": "typtype = 'e' OR typname IN ('int4', '_int4', 'varchar', 'jsonb', 'timestamptz', 'int2vector', 'citext')",
     "pg_description": f"objoid {OWN}",
     "pg_depend": "objid IN (SELECT seqrelid FROM pg_sequence) AND refclassid = 'pg_class'::regclass",
@@ -40,7 +41,7 @@ FILTERS = {
 }
 # What stands for a column whose numbers differ between any two databases.
 READINGS = {
-    **dict.fromkeys(("relid", "conindid", "objoid", "objid"), "{}::regclass"),
+    **dict.fromkeys(("relid", "conindid", "objoid", "objid", "ev_class"), "{}::regclass"),
     **dict.fromkeys(("typid", "reltype", "typarray", "typelem", "prorettype"), "{}::regtype"),
     "namespace": "{}::regnamespace",
     "owner": "{} IS NULL",
@@ -53,6 +54,7 @@ READINGS = {
     "indclass": "(SELECT opcname FROM pg_opclass WHERE oid = {}[0] AND opcmethod <> 783)",
     "prolang": "(SELECT lanname FROM pg_language WHERE oid = {}), pg_get_functiondef(oid), obj_description(oid)",
     "proargtypes": "array_to_string({}::regtype[], ' '), oid::regprocedure::text::regprocedure",
+    "proargdefaults": "pg_get_expr({}, 0)",
     "specific_name": "rtrim({}, '0123456789')",
     "tgfoid": "{}::regproc, pg_get_triggerdef(oid), pg_get_triggerdef(oid, true), obj_description(oid, 'pg_trigger')",
     "tgconstraint": "pg_get_constraintdef({})",

@@ -397,3 +397,12 @@ ALTER TABLE stock ADD CHECK (twice > 0) NOT VALID, ADD CHECK (name < 'B') NOT VA
 !INSERT INTO stock VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET note = 'x'
 UPDATE stock SET note = 'x' WHERE id = 2 RETURNING *
 UPDATE stock SET n = 4 WHERE id = 1 RETURNING *
+
+-- a replaced function is checked for its triggers
+CREATE TABLE page (title text UNIQUE); ALTER TABLE page ADD UNIQUE (title)
+CREATE FUNCTION field() RETURNS trigger LANGUAGE plpgsql AS $$ DECLARE v text; BEGIN
+  EXECUTE format('SELECT ($1).%I || $1.title', TG_ARGV[0]) INTO v USING NEW; RAISE NOTICE '% %', v, (NEW).title; RETURN NEW; END $$
+CREATE TRIGGER field BEFORE INSERT ON page FOR EACH ROW EXECUTE FUNCTION field('title')
+?CREATE OR REPLACE FUNCTION field() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN CASE WHEN true THEN NEW ELSE OLD END; END $$
+DO $$ BEGIN INSERT INTO page VALUES ('a'), ('a'); EXCEPTION WHEN unique_violation THEN RAISE NOTICE '%', SQLERRM; END $$
+?SELECT lower(word => 'a')

@@ -1,5 +1,7 @@
 """pg_catalog and information_schema say what they say in PostgreSQL."""
 
+from collections import Counter
+
 import pytest
 
 from quorate.sql.typed.type_oids import OidKind, assigned_oids
@@ -46,6 +48,23 @@ SCRIPTS = {
         SELECT setting, unit FROM pg_settings WHERE name = 'work_mem'
         SELECT count(*) FROM pg_database WHERE datname = current_database()
         SELECT pg_total_relation_size('orders') > pg_relation_size('orders'), pg_database_size(current_database()) > 0""",
+    "clients": """
+        SELECT '"pg_catalog"."_text"'::regtype, 1::"pg_catalog"."int8", pg_tablespace_location(NULL)
+        SELECT relname, d.tableoid FROM pg_class c LEFT JOIN pg_description d ON (c.tableoid, oid, 0) = (classoid, objoid, objsubid) WHERE relname IN ('bare', 'customer') ORDER BY 1
+        SELECT pg_index_column_has_property(i::regclass, n, p) FROM unnest('{by_email,by_time,by_tags}'::text[]) i, generate_series(1, 3) n, unnest('{asc,nulls_first}'::text[]) p ORDER BY i, n, p
+        !ALTER TABLE orders ADD CONSTRAINT once UNIQUE (number)
+        !ALTER TABLE orders ADD CONSTRAINT known_state UNIQUE (number)
+        !ALTER TABLE orders ADD CONSTRAINT orders_pkey PRIMARY KEY (id)
+        SELECT row_to_json(q) FROM (SELECT '1'::"char"::text, '2'::"char", word::"char", 'a'::name FROM lower('x') word) q
+        !ALTER TABLE nothing RENAME TO other
+        BEGIN; ALTER TABLE orders RENAME TO sales; ALTER TABLE orders_id_seq RENAME TO sales_id_seq; ALTER TABLE ticket RENAME TO turn
+        SELECT relname FROM pg_class WHERE relkind = 'S' ORDER BY 1
+        SET LOCAL TIME ZONE 'Asia/Tokyo'; ALTER TABLE customer ADD CONSTRAINT late CHECK (seen > '2030-01-01'); SET LOCAL TIME ZONE UTC
+        SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conname = 'late'
+        CREATE TYPE step AS ENUM ('a', 'z'); DO $$ BEGIN FOR n IN 1..26 LOOP EXECUTE format('ALTER TYPE step ADD VALUE %L BEFORE ''z'' ', n); END LOOP; END $$
+        ALTER TYPE step ADD VALUE 'first' BEFORE 'a'; ALTER TYPE step ADD VALUE 'last'
+        SELECT enumlabel, enumsortorder FROM pg_enum WHERE enumtypid = 'step'::regtype ORDER BY 2
+        ROLLBACK""",
     "changes": """
         BEGIN
         CREATE TABLE listed AS SELECT oid, relname, relkind FROM pg_class WHERE relname = 'orders'
@@ -94,6 +113,36 @@ def test_statements_give_the_answers_of_postgresql(pair, name):
 )
 def test_what_cannot_be_true_is_refused(pair, text, code):
     assert outcome(pair[0], text) == f"error {code}"
+
+
+DEPENDENCIES = """WITH own AS (SELECT oid, relname FROM pg_class WHERE relnamespace = 2200), named (class, oid, name) AS (
+    SELECT 'pg_class'::regclass::oid, oid, relname::text FROM own
+    UNION ALL SELECT tableoid, oid, typname FROM pg_type WHERE typtype IN ('e', 'c') OR typname IN ('_mood', 'citext', 'hstore')
+    UNION ALL SELECT tableoid, oid, conname FROM pg_constraint WHERE connamespace = 2200
+    UNION ALL SELECT tableoid, oid, tgname FROM pg_trigger WHERE NOT tgisinternal
+    UNION ALL SELECT tableoid, oid, proname FROM pg_proc WHERE proname ~ '^(shop.*|similarity)$'
+    UNION ALL SELECT tableoid, oid, extname FROM pg_extension WHERE extnamespace = 2200
+    UNION ALL SELECT tableoid, oid, nspname FROM pg_namespace WHERE oid = 2200
+    UNION ALL SELECT d.tableoid, d.oid, relname::text || adnum FROM pg_attrdef d JOIN own ON own.oid = adrelid
+    UNION ALL SELECT r.tableoid, r.oid, relname FROM pg_rewrite r JOIN own ON own.oid = ev_class)
+SELECT classid, a.name, objsubid, refclassid, b.name, refobjsubid, deptype FROM pg_depend
+JOIN named a ON (a.class, a.oid) = (classid, objid) JOIN named b ON (b.class, b.oid) = (refclassid, refobjid)
+""".replace("2200", "'public'::regnamespace")
+
+
+def test_objects_depend_on_each_other_as_in_postgresql(pair):
+    ours, theirs = (Counter(one.execute(DEPENDENCIES)) for one in pair)
+    assert len(theirs) > 100
+    assert ours == theirs, f"{ours - theirs}\n{theirs - ours}"
+
+
+def test_a_built_in_function_has_the_properties_that_it_has_in_postgresql(pair):
+    query = """SELECT proname, proargtypes::text, pronamespace::regnamespace::text, prokind, provolatile, proisstrict, proretset
+        FROM pg_proc WHERE pronargs IS NOT NULL AND proname <> '_pg_expandarray'"""
+    ours, theirs = ({row[:2]: row[2:] for row in one.execute(query)} for one in pair)
+    assert {"count", "row_number", "similarity"} <= {name for name, _ in ours} <= {name for name, _ in theirs}
+    different = {key: (ours[key], theirs[key]) for key in ours.keys() & theirs.keys() if ours[key] != theirs[key]}
+    assert not different, str(different)
 
 
 def test_names_with_the_same_hash_get_different_oids():

@@ -49,7 +49,7 @@ from quorate.sqlvalues import (
     sql_error,
 )
 
-_RANKINGS: Final = {
+RANKINGS: Final = {
     "row_number": INT8,
     "rank": INT8,
     "dense_rank": INT8,
@@ -57,7 +57,7 @@ _RANKINGS: Final = {
     "percent_rank": FLOAT8,
     "cume_dist": FLOAT8,
 }
-_OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
+OF_OTHER_ROWS: Final = ("lag", "lead", "first_value", "last_value", "nth_value")
 _CASTS: Final = (*INTEGERS, "float4", "float8", "bool", "text", "time", "timestamptz", "uuid", "jsonb", "citext")
 # SQLite and PostgreSQL mean different things by these names.
 _OF_BOTH: Final = {"like": "the operator LIKE"}
@@ -82,7 +82,7 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
 def is_built_in(name: str) -> bool:
     """Return whether PostgreSQL has a function of that name which the compiler knows."""
     special = ("count", "min", "max", "coalesce", "greatest", "least", "nullif", "enum_range")
-    return name in SIGNATURES or name in (*special, *_RANKINGS, *_OF_OTHER_ROWS, *_CASTS)
+    return name in SIGNATURES or name in (*special, *RANKINGS, *OF_OTHER_ROWS, *_CASTS)
 
 
 def _is_cast(name: str, argument: Value) -> bool:
@@ -275,7 +275,7 @@ def _place_window_function(call: nodes.FunctionCall, window: nodes.Window, scope
         raise sql_error("42P20", f"the window function {call.name} is not allowed in this place")
     scope.refuse_sets(call, "a window function")
     # PostgreSQL computes an argument whenever a frame needs it, and SQLite once for each row before it sorts.
-    is_one_pass = window == nodes.Window() and folded(call.name) not in (*_OF_OTHER_ROWS, *_RANKINGS)
+    is_one_pass = window == nodes.Window() and folded(call.name) not in (*OF_OTHER_ROWS, *RANKINGS)
     if (call.condition or not is_one_pass) and facts.has([call.arguments, call.condition], Role.EFFECT):
         raise unsupported("a function with effects in the arguments of a window function", "call it in a subquery")
     facts.note_mark(call, Mark(Role.WINDOW, scope.level))
@@ -364,11 +364,11 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             collation=value.collation,
             announced=SqlType(value.type.name),
         )
-    if name in _RANKINGS:
+    if name in RANKINGS:
         for count in arguments:
             count.note_use(INT4)
-        return Value(f"{name}({', '.join(coerced(one, INT8).sql for one in arguments)}){over}", _RANKINGS[name])
-    if name in _OF_OTHER_ROWS and arguments:
+        return Value(f"{name}({', '.join(coerced(one, INT8).sql for one in arguments)}){over}", RANKINGS[name])
+    if name in OF_OTHER_ROWS and arguments:
         for offset in arguments[1:2]:
             offset.note_use(INT4)
         arguments[::2], arguments[1:2] = unified(arguments[::2], name), [coerced(one, INT8) for one in arguments[1:2]]

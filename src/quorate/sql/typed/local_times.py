@@ -10,7 +10,7 @@ from quorate.sqlvalues import INT4, SIGNATURES, TEXT, Signature, SqlType, librar
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""
-_ZONE_OF_LITERALS: Final = ContextVar[str]("zone of literals")
+ZONE_OF_LITERALS: Final = ContextVar[str]("zone of literals")
 _OF_OFFSET: Final = {"'timezone'": "{}", "'timezone_hour'": "({} / 3600)", "'timezone_minute'": "({} / 60 % 60)"}
 _INSTANT: Final = "timestamptz"
 
@@ -28,18 +28,18 @@ def in_zone(name: str) -> Iterator[None]:
 @contextmanager
 def with_literals_in(zone: str) -> Iterator[None]:
     """Read times in quotes in another zone, given as SQL. PostgreSQL reads those of a view when it is defined."""
-    token = _ZONE_OF_LITERALS.set(zone)
+    token = ZONE_OF_LITERALS.set(zone)
     try:
         yield
     finally:
-        _ZONE_OF_LITERALS.reset(token)
+        ZONE_OF_LITERALS.reset(token)
 
 
 def local_cast(template: str, source: SqlType, target: SqlType) -> str:
     """Return the template of a cast, given that for UTC."""
     zone, before, after = ZONE.get(), source.element.name, target.element.name
     if before == "unknown":
-        zone = _ZONE_OF_LITERALS.get(zone)
+        zone = ZONE_OF_LITERALS.get(zone)
     if not zone:
         return template
     if before == _INSTANT and after in ("timestamp", "date", "time"):

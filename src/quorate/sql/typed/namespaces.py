@@ -10,7 +10,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value, column_value
 from quorate.sql.typed.relations import Relation
 from quorate.sqlcore import ROWID_NAMES, folded, quoted
-from quorate.sqlvalues import DYNAMIC, INT8
+from quorate.sqlvalues import DYNAMIC, INT8, SqlType
 
 ROW_PLACE = "ctid"
 """Statements use it to find a row again, for which the rowid serves as well."""
@@ -47,6 +47,8 @@ class Source:
         # Its place among the sources of its query, and what FROM says about it.
         self.number = 0
         self.item: nodes.FromItem | None = None
+        # That of a table of pg_catalog, for its column `tableoid`.
+        self.oid = 0
         self._places: dict[str, list[int]] = {}
         for place, column in enumerate(columns):
             self._places.setdefault(folded(column.name), []).append(place)
@@ -73,6 +75,9 @@ class Source:
 
     def hidden(self, name: str) -> list[Visible]:
         """Return the rowid, or what may be a hidden column of a virtual table."""
+        if name == "tableoid" and self.oid:
+            sql = f"iif({self.columns[0].sql} IS NULL, NULL, {self.oid})"
+            return [Visible(Value(sql, SqlType("oid"), name=name), (Origin(self, None),))]
         if self.relation is None:
             return []
         if name == ROW_PLACE and self.relation.is_typed and not self.relation.query:

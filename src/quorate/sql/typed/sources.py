@@ -133,6 +133,7 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
         columns = Source.of(system, alias, "").columns
         text, source = _derived(f"pg_catalog('{key}')", columns, alias, scope, is_hidden=is_hidden)
         source.original = system
+        source.oid = system_tables()[key].oid
         return text, source
     relation, text = stored_table(item, scope)
     if not scope.unit.is_stored and scope.unit.relations is not None:

@@ -197,7 +197,7 @@ class Reader:
 
     def type(self) -> SqlType:
         """Read a type. A name that is not built in gives DYNAMIC, or an array of it."""
-        self.take("pg_catalog .")
+        self.take("pg_catalog .", '"pg_catalog" .')
         spelled = self.table_name()
         if REFUSED_TYPES.fullmatch(spelled):
             raise needs_postgresql(f"the type {spelled}")

@@ -1,6 +1,7 @@
 """Parses expressions, with the precedence that operators have in PostgreSQL."""
 
 from abc import ABC, abstractmethod
+from dataclasses import replace
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
@@ -48,7 +49,7 @@ _FRAME_WORDS: Final = (
     *("exclude", "group", "ties", "no others"),
 )
 _SESSION_WORDS: Final = ("current_user", "session_user", "current_role", "user", "current_catalog", "current_schema")
-_ONE_BYTE: Final = "char of one byte"
+ONE_BYTE: Final = "char of one byte"
 _UNITS: Final = ("year", "month", "day", "hour", "minute", "second")
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
 QUERY_STARTS: Final = ("select", "with", "values")
@@ -82,11 +83,11 @@ def _as_one_byte(term: Term) -> nodes.Cast:
     """Convert to the internal type "char". For a letter that is the same as char(1), which schemas can store."""
     if isinstance(term, Constant) and isinstance(term.value, str) and term.value.isascii() and term.value.isalpha():
         return nodes.Cast(term, SqlType("bpchar", (1,)), "char", announced=SqlType("char"))
-    return nodes.Cast(FunctionCall(_ONE_BYTE, [term]), SqlType("text"), announced=SqlType("char"))
+    return nodes.Cast(FunctionCall(ONE_BYTE, [term]), SqlType("text"), announced=SqlType("char"))
 
 
 def _is_one_byte(term: Term) -> bool:
-    return isinstance(term, nodes.Cast) and isinstance(term.term, FunctionCall) and term.term.name == _ONE_BYTE
+    return isinstance(term, nodes.Cast) and isinstance(term.term, FunctionCall) and term.term.name == ONE_BYTE
 
 
 class TermParser(Reader, ABC):
@@ -236,7 +237,7 @@ class TermParser(Reader, ABC):
             raise unsupported(f'a cast from "char" to {target}', "use ascii()")
         if self.words[self.place - 1] == '"char"':
             return _as_one_byte(term)
-        spelled = self.words[start + 2 if self.words[start] == "pg_catalog" else start].strip('"')
+        spelled = self.words[start + 2 if self.words[start].strip('"') == "pg_catalog" else start].strip('"')
         if spelled in ("oid", *ALIAS_TYPES, *VECTOR_TYPES):  # no column can have these types
             target = SqlType(spelled).array if target.is_array else SqlType(spelled)
         if spelled == "name":
@@ -280,7 +281,8 @@ class TermParser(Reader, ABC):
         if self.is_string:
             return Constant(self.string())
         if word.startswith(("?", ":", "$")) and word[1:].replace("_", "a").isalnum():
-            return self._parameter()
+            parameter = self._parameter()
+            return FunctionCall(f"{self.name()} of a record", [parameter]) if self.take(".") else parameter
         try:
             value = bytes.fromhex(word[2:-1]) if word.startswith("x'") else Decimal(word)
         except (ValueError, InvalidOperation):
@@ -419,7 +421,7 @@ class TermParser(Reader, ABC):
         is_bare = not table and self.words[self.place - 1] == name
         call = self._call(name)
         if name == "char" and not is_bare and len(call.arguments) == 1:
-            return _as_one_byte(call.arguments[0])
+            return replace(_as_one_byte(call.arguments[0]), name=name)
         if name == "time" and not is_bare and len(call.arguments) == 2:
             raise unsupported("the function time with a precision", "write CAST(value AS time(0))")
         return call
@@ -428,6 +430,8 @@ class TermParser(Reader, ABC):
         self.expect("(")
         is_distinct = self.take("distinct", "all") == "distinct"
         call = FunctionCall(name, [] if self.word == ")" else self.listed(self.expression), is_distinct, self._order())
+        if self.word == "=>" or self.has(": ="):
+            raise unsupported("an argument by its name", "give the arguments in their order")
         self.expect(")")
         if name.startswith("jsonb_path_"):
             _leave_path_as_text(call.arguments)

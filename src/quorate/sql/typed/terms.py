@@ -21,6 +21,7 @@ from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, cast_target, vector_as_array
 from quorate.sql.typed.term_lookups import with_term_index
+from quorate.sql.typed.term_parser import ONE_BYTE
 from quorate.sql.typed.trigram_thresholds import with_threshold
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
 from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
@@ -178,7 +179,9 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
     if (target.is_array or value.type.is_array) and begins_at_zero(value):
         return vector_as_array(value, target)
     inner_name = value.name if _has_own_name(inner) else ""
-    type_name = "varchar" if term.is_varchar else target.element.name
+    type_name = "varchar" if term.is_varchar else (term.announced or target).element.name
+    if inner_name and isinstance(inner, nodes.FunctionCall) and inner.name == ONE_BYTE:
+        inner_name = scope.unit.facts.value(inner.arguments[0]).name
     name = (term.name if term.type.element != DYNAMIC else "") or inner_name or term.name or type_name
     if not collation and value.collation in BYTEWISE and target.element.name == TEXT.name:
         collation = value.collation
@@ -197,6 +200,8 @@ def _has_own_name(term: Term) -> bool:
     """Return whether a term names its column even inside a cast or CASE. A type or the word "case" does not."""
     if isinstance(term, nodes.Cast | nodes.Collate):
         return _has_own_name(term.term)
+    if isinstance(term, nodes.FunctionCall) and term.name == ONE_BYTE:
+        return _has_own_name(term.arguments[0])
     if isinstance(term, nodes.Case):
         return _has_own_name(term.otherwise)
     if isinstance(term, Operation):

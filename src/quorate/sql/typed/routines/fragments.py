@@ -11,6 +11,8 @@ from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
 
+# The parser makes a call of `($1).name`.
+_FIELD: Final = " of a record"
 TRIGGER_ARGUMENTS: Final = "tg_argv from 1"
 """The variable behind TG_ARGV, whose subscripts begin at 0. No other array can have that bound."""
 
@@ -64,6 +66,8 @@ class Fragment:
                 return nodes.Operation("subscript", [arguments, nodes.Operation("+", [place, nodes.Constant(1)])])
             case nodes.Quantified(right=nodes.Reference("", "tg_argv")):
                 return replace(node, right=arguments)
+            case nodes.FunctionCall(name, [nodes.Reference("", row)]) if name.endswith(_FIELD):
+                return nodes.Reference(row, name.removesuffix(_FIELD))
             case nodes.Reference("", "tg_relid"):
                 return Parser("quote_ident(tg_table_name)::regclass::oid").expression()
         return node

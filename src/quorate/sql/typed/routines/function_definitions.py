@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.sql.typed.calls import is_built_in
-from quorate.sql.typed.routines.checks import check_function
+from quorate.sql.typed.routines.checks import check_function, check_trigger
 from quorate.sql.typed.routines.firing import condition_of
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
 from quorate.sql.typed.routines.trigger_definitions import remove_trigger, store_trigger
@@ -21,11 +21,6 @@ from quorate.sqlvalues import sql_error
 
 # What follows the first word of a type, and never the name of an argument.
 _IN_TYPES: Final = (",", ")", "(", "[", ".", "=", "default", "precision", "varying", "with", "without", "array")
-# These change no result, because a database has one schema and no rights on single tables.
-_WITHOUT_EFFECT: Final = (
-    *("parallel safe", "parallel restricted", "parallel unsafe", "leakproof", "not leakproof"),
-    *("security invoker", "security definer"),
-)
 
 
 def _view(name: str) -> str:
@@ -65,12 +60,19 @@ def _with_option(function: FunctionDefinition, parser: DefinitionParser) -> Func
         return replace(function, volatility=word)
     if word := parser.take("strict", "returns null on null input", "called on null input"):
         return replace(function, is_strict=word != "called on null input")
-    if parser.take("cost", "owner to"):
-        parser.next()
-    elif parser.take("set search_path =", "set search_path to"):
-        parser.listed(parser.next)
-    elif not parser.take(*_WITHOUT_EFFECT):
+    if word := parser.take("leakproof", "not leakproof"):
+        return replace(function, is_leakproof=word == "leakproof")
+    if parser.take("security"):
+        return replace(function, security=parser.expect("invoker", "definer"))
+    if parser.take("parallel"):
+        return replace(function, parallel=parser.expect("safe", "restricted", "unsafe"))
+    if parser.take("cost"):
+        return replace(function, cost=parser.integer())
+    if parser.take("set search_path =", "set search_path to"):
+        return replace(function, search_path=tuple(parser.listed(parser.option_value)))
+    if not parser.take("owner to"):
         raise unsupported(f"a function with {parser.source(parser.place, parser.place + 2).upper()}")
+    parser.next()
     return function
 
 
@@ -127,6 +129,9 @@ def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool)
         function = replace(function, comment=old.comment)
     _store(editor, function, schema)
     check_function(editor, function)
+    for trigger in editor.catalog.routines.triggers:
+        if trigger.function == folded(function.name):
+            check_trigger(editor, trigger)
 
 
 def _named_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition | None:

@@ -18,6 +18,7 @@ from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, folded, formats
 
 FUNCTION_PREFIX: Final = f"{INTERNAL}function_"
+DEFAULT_COST: Final = 100
 ROW_EVENTS: Final = ("insert", "update", "delete")
 SEARCH_TRIGGER: Final = "tsvector_update_trigger"
 
@@ -35,6 +36,12 @@ class FunctionDefinition(Part, frozen=True):
     is_for_triggers: bool = False
     volatility: str = "volatile"
     is_strict: bool = False
+    # Only the catalog and exports show these, because a database has one schema and no rights on single tables.
+    security: str = "invoker"
+    parallel: str = "unsafe"
+    is_leakproof: bool = False
+    cost: int = DEFAULT_COST
+    search_path: tuple[str, ...] = ()
     comment: str = ""
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
+from quorate.sql.typed.routines.model import DEFAULT_COST, FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
@@ -35,16 +35,30 @@ def _argument(declared: ColumnDefinition) -> str:
     return " ".join(filter(None, words))
 
 
+def option_lines(function: FunctionDefinition) -> list[str]:
+    """Return the options that differ from their defaults, in the order of `pg_get_functiondef`."""
+    options = {
+        function.volatility.upper(): function.volatility != "volatile",
+        f"PARALLEL {function.parallel.upper()}": function.parallel != "unsafe",
+        "STRICT": function.is_strict,
+        "SECURITY DEFINER": function.security == "definer",
+        "LEAKPROOF": function.is_leakproof,
+        f"COST {function.cost}": function.cost != DEFAULT_COST,
+    }
+    lines = [" ".join(text for text, applies in options.items() if applies)]
+    if function.search_path:
+        lines.append(f"SET search_path TO {', '.join(map(literal, function.search_path))}")
+    return list(filter(None, lines))
+
+
 def function_source(function: FunctionDefinition) -> str:
     """Return CREATE FUNCTION."""
     result = "trigger" if function.is_for_triggers else "void"
     if function.result is not None:
         result = _type(function.result)
     words = [f"CREATE FUNCTION {quoted(function.name)}({', '.join(map(_argument, function.arguments))})"]
-    words.append(f"RETURNS {result} LANGUAGE {function.language} {function.volatility.upper()}")
-    if function.is_strict:
-        words.append("STRICT")
-    return " ".join([*words, "AS", literal(function.body)])
+    words.append(f"RETURNS {result} LANGUAGE {function.language}")
+    return " ".join([*words, *option_lines(function), "AS", literal(function.body)])
 
 
 def trigger_source(trigger: TriggerDefinition, quote: Callable[[str], str] = quoted, schema: str = "") -> str:

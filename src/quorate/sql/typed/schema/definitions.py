@@ -1,5 +1,6 @@
 """Runs CREATE, ALTER, DROP, TRUNCATE, REFRESH, COMMENT and SET CONSTRAINTS for a typed connection."""
 
+import sqlite3
 from functools import partial
 from typing import Final
 
@@ -109,6 +110,8 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
     if kind == "index" and (owners := [table for table, _ in editor.catalog.constraints_named(name)]):
         editor.lock(owners[0])
         Alteration(editor, owners[0]).relabel(name, name=parser.expect("rename to") and parser.name())
+    elif kind == "table" and folded(name) not in editor.catalog.by_name and parser.take("rename to"):
+        _rename_sequence(editor, name, parser.name(), may_lack=bool(may_lack))
     elif may_lack and folded(name) not in editor.catalog.by_name:
         parser.place = parser.words.index("")
     elif kind == "materialized view" or editor.catalog.describe(QUERY_PREFIX + name):
@@ -119,6 +122,17 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
         views.follow_whole_rows(editor, name)
     elif (index := indexes.find_index(editor, name)) and not parser.maybe_tuning():
         indexes.relabel_index(editor, index, replace(index, name=parser.expect("rename to") and parser.name()))
+
+
+def _rename_sequence(editor: Editor, old: str, new: str, *, may_lack: bool) -> None:
+    """After they have renamed a table, migration tools rename its sequence with ALTER TABLE too."""
+    try:
+        editor.site.define(f"ALTER SEQUENCE {quoted(old)} RENAME TO {quoted(new)}")
+    except sqlite3.ProgrammingError as error:
+        if getattr(error, "sqlstate", "") != "42P01":
+            raise
+        if not may_lack:
+            raise sql_error("42P01", f'relation "{old}" does not exist') from None
 
 
 def _drop(editor: Editor, parser: DefinitionParser) -> None:

@@ -224,12 +224,17 @@ class Editor:
             return True
         return mark in formats.MARKED_FORMATS
 
+    @property
+    def has_format_3(self) -> bool:
+        """Whether earlier clients already refuse the database."""
+        return self.query("PRAGMA main.application_id") == [(formats.EXTENDED_MARK,)]
+
     def require_format_3(self, what: str) -> None:
         """Raise the format in this transaction, for something that earlier clients would skip or misread."""
         self.lock()
         if not self.has_library:
             raise _needs_upgrade(what)
-        if self.query("PRAGMA main.application_id") == [(formats.EXTENDED_MARK,)]:
+        if self.has_format_3:
             return
         # Earlier nodes cannot read it either, so none of them may remain or return.
         if self.guarded(self.tx.space.session.cluster_format) < 5:

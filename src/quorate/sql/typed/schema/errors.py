@@ -80,8 +80,11 @@ def _duplicate(detail: str, catalog: Catalog) -> sqlite3.Error:
         key, name = detail.replace(f"{table_name}.", ""), detail
         if (table := catalog.describe(table_name)) is not None:
             keys = [(one.name, one.columns) for one in table.constraints if one.kind in ("primary key", "unique")]
-            keys += [(one.name, one.columns) for one in table.indexes if one.is_unique]
-            name = " or ".join(one for one, columns in keys if ", ".join(columns) == key) or name
+            unique = [one for one in table.indexes if one.is_unique and ", ".join(one.columns) == key]
+            # A row violates all keys without a condition alike. Among the others, SQLite does not tell which.
+            certain = [one for one, columns in keys if ", ".join(columns) == key]
+            certain += [one.name for one in unique if not one.condition and len(one.parts) == len(one.columns)]
+            name = " or ".join(certain[:1] or [one.name for one in unique]) or name
     text = (
         f'duplicate key value violates unique constraint "{name}"'
         + f"\nDETAIL:  Key ({key}) already exists." * bool(key)

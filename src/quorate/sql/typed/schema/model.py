@@ -186,6 +186,13 @@ class NamedDefinition(Part, frozen=True):
     values: tuple[str, ...] = ()
     # Only in SQL format 3. None keeps the comment that PostgreSQL supplies.
     comment: str | None = None
+    # Only in SQL format 3, once a label was added. See `sort_orders`.
+    orders: tuple[float, ...] = ()
+
+    @property
+    def sort_orders(self) -> tuple[float, ...]:
+        """What pg_enum has for its labels."""
+        return self.orders or tuple(map(float, range(1, len(self.values) + 1)))
 
 
 class TableDefinition(Part, frozen=True):

@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+from array import array
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -130,6 +131,8 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         place = read_place() + (side == "after") if side else len(labels)
         labels[place:place] = [added] * (action == "add value" or added not in labels)
     new = replace(old, name=name, values=tuple(labels))
+    if len(labels) > len(old.values) > 0 and editor.has_format_3:
+        new = replace(new, orders=_orders_with(old, place))
     _store(editor, "type", new)
     if name != old.name:
         _rename_in_casts(editor, old.name, name)
@@ -142,6 +145,19 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
             # A view whose * has other columns now cannot be compiled again. Its casts refuse the new labels.
             if "*" not in DefinitionParser(read_view(entry.sql).query).words:
                 raise
+
+
+def _orders_with(enum: NamedDefinition, place: int) -> tuple[float, ...]:
+    """Return the sort orders after a label is added, as `AddEnumLabel` in PostgreSQL computes them."""
+    orders = enum.sort_orders
+    if place == 0:
+        return (orders[0] - 1, *orders)
+    if place == len(orders):
+        return (*orders, orders[-1] + 1)
+    (middle,) = array("f", [(orders[place - 1] + orders[place]) / 2])
+    if middle in orders:  # the type real has no value between them
+        return _orders_with(replace(enum, orders=()), place)
+    return (*orders[:place], middle, *orders[place:])
 
 
 def _require_unused(editor: Editor, name: str, label: str) -> None:

@@ -118,7 +118,12 @@ def _constant(editor: Editor, sql: str) -> str:
 def with_constraint(editor: Editor, table: TableDefinition, one: ConstraintDefinition) -> TableDefinition:
     """Add a constraint to a definition. It gets a name unless it has an index, which `add_index` names."""
     taken = {folded(other.name) for other in table.constraints}
+    if one.kind == "primary key" and table.primary_key:
+        raise sql_error("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
     if one.name and folded(one.name) in taken:
+        indexed = {folded(other.name) for other in table.constraints if not (other.check or other.parent)}
+        if one.kind in ("unique", "exclude") and folded(one.name) in indexed:  # PostgreSQL makes the index first
+            raise sql_error("42P07", f'relation "{one.name}" already exists')
         raise sql_error("42710", f'constraint "{one.name}" for relation "{table.name}" already exists')
     if one.check:
         names = mentioned(one.check)
@@ -129,8 +134,6 @@ def with_constraint(editor: Editor, table: TableDefinition, one: ConstraintDefin
     if one.parent:
         one = _with_parent(editor, table, one)
     if one.kind == "primary key":
-        if table.primary_key:
-            raise sql_error("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
         for name in one.columns:
             table = with_column(table, replace(column_in(table, name), is_nullable=False))
     if one.index is None:

@@ -117,7 +117,7 @@ def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[s
         column_in(editor.find(names[0], "table", "view"), names[1])
         if editor.schema_of(names[0]) != "temp":  # the note would outlast the table
             owner = tuple(map(folded, names))
-    for table, column in _users(editor.catalog, sequence):
+    for table, column in sequence_users(editor.catalog, sequence):
         if not sequence_of(column):
             continue
         if owner == (folded(table.name), folded(column.name)):
@@ -129,7 +129,7 @@ def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[s
     return owner
 
 
-def _users(catalog: Catalog, sequence: str) -> list[tuple[TableDefinition, ColumnDefinition]]:
+def sequence_users(catalog: Catalog, sequence: str) -> list[tuple[TableDefinition, ColumnDefinition]]:
     """Return the columns whose defaults take values from a sequence."""
     tables = filter(None, (catalog.describe(one.name) for one in catalog.mentioning("nextval", "table")))
     return [(table, column) for table in tables for column in table.columns if _places(column.default, sequence)]
@@ -150,7 +150,7 @@ def _places(default: str, sequence: str) -> list[int]:
 def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
     """Without this, a column would take its values from the next sequence that gets the old name."""
     editor.lock()
-    for user, column in _users(editor.catalog, old):
+    for user, column in sequence_users(editor.catalog, old):
         editor.lock(user.name)
         table = editor.find(user.name)
         default = with_words_replaced(column.default, _places(column.default, old), literal(quoted(new)))
@@ -160,7 +160,7 @@ def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
 def drop_owned(editor: Editor, *names: str) -> None:
     """Drop the sequences of a table or column that is gone. One that another column needs only loses its owner."""
     for sequence in owned_sequences(editor.catalog, *names):
-        if _users(editor.catalog, sequence):
+        if sequence_users(editor.catalog, sequence):
             _set_owner(editor, sequence, None)
         else:
             editor.site.define(f"DROP SEQUENCE IF EXISTS {quoted(sequence)}")

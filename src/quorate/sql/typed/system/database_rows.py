@@ -107,8 +107,9 @@ def _labels(snapshot: CatalogSnapshot) -> Iterator[Row]:
     oids = assigned_oids(OidKind.LABEL, (key for own in keys.values() for key in own))
     for name, labels in objects.labels.items():
         ascending = sorted(oids[key] for key in keys[name])  # older tools sort the labels by their OIDs
-        for order, (oid, label) in enumerate(zip(ascending, labels, strict=True), 1):
-            yield {"oid": oid, "enumtypid": objects.enums[name].oid, "enumsortorder": float(order), "enumlabel": label}
+        orders = objects.catalog.named("type")[name].sort_orders
+        for oid, label, order in zip(ascending, labels, orders, strict=True):
+            yield {"oid": oid, "enumtypid": objects.enums[name].oid, "enumsortorder": order, "enumlabel": label}
 
 
 @database_rows("pg_collation")

@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
+from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import PgRelation, SchemaObjects
@@ -119,7 +121,8 @@ class DefinitionTexts:
         index = one.index or IndexDefinition("")
         words = [one.kind.upper()]
         if one.check:
-            words.append(f"({self.expression(one.check, 'bool')})")
+            with with_literals_in(zone_of_literals(one.stored)):
+                words.append(f"({self.expression(one.check, 'bool')})")
         elif one.kind == "exclude":
             words.append(self._method_and_parts(index))
             if index.condition:

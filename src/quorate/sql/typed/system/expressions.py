@@ -11,7 +11,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.local_times import ZONE_OF_LITERALS, in_zone
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import INTEGERS, common_name
 from quorate.sql.typed.parser import Parser
@@ -21,7 +21,7 @@ from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.syntax import Reader, literal, unsupported
 from quorate.sql.typed.system.type_names import type_text
 from quorate.sql.typed.terms import compile_term
-from quorate.sqlvalues import BOOL, DYNAMIC, FORMS, TEXT, UNKNOWN, SqlType, labels_of, quote_ident
+from quorate.sqlvalues import BOOL, DYNAMIC, FORMS, TEXT, UNKNOWN, SqlType, labels_of, quote_ident, session_times
 
 LINE: Final = "\0"
 """Stands for a new line until a text is complete, because those in literals must not be indented."""
@@ -107,6 +107,8 @@ def with_lines(text: str) -> str:
 def _constant_text(text: str, kind: SqlType) -> str:
     """A constant has a cast, unless its spelling alone gives it that type."""
     if kind.name in FORMS and text.lower() not in ("now", "today", "tomorrow", "yesterday"):
+        if kind.name == "timestamptz" and (zone := ZONE_OF_LITERALS.get("")):
+            text = session_times.zone_read(text, Reader(zone).string())
         text = FORMS[kind.name].show(FORMS[kind.name].parse(text))
     if kind == BOOL:
         return "true" if text.startswith("t") else "false"

@@ -92,6 +92,18 @@ def _index_text(snapshot: CatalogSnapshot, oid: int, number: int = 0, is_pretty:
     return texts.key(parts[number - 1]) if 1 <= number <= len(parts) else ""
 
 
+@catalog_function("pg_index_column_has_property")
+def _has_property(snapshot: CatalogSnapshot, oid: int, number: int, name: str) -> bool | None:
+    relation = snapshot.objects.by_oid.get(oid)
+    if relation is None or relation.index is None or not 1 <= number <= len(relation.index.parts):
+        return None
+    part = relation.index.parts[number - 1]
+    direction, nulls = ("desc", "first") if part.is_descending else ("asc", "last")
+    if name.lower() not in ("orderable", "asc", "desc", "nulls_first", "nulls_last"):
+        raise unsupported(f'the property "{name:.50}" of an index')
+    return relation.index.method == "btree" and name.lower() in ("orderable", direction, f"nulls_{part.nulls or nulls}")
+
+
 @catalog_function("pg_get_viewdef")
 def _view_text(snapshot: CatalogSnapshot, oid: int, is_pretty: int = 0) -> str | None:
     relation = snapshot.objects.by_oid.get(oid)

@@ -11,6 +11,7 @@ from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.system import (  # noqa: F401
     aliases,
     database_rows,
+    dependencies,
     functions,
     privileges,
     relation_rows,

@@ -34,6 +34,7 @@ NAMESPACES: Final = {"pg_catalog": 11, PUBLIC: 2200, "information_schema": 13207
 TABLE, VIEW, MATERIALIZED, INDEX, SEQUENCE = "r", "v", "m", "i", "S"
 OWNER_OID: Final = 10
 """That of the session's user. There are no rights on single objects, so each user has those of an owner."""
+LANGUAGES: Final = {"internal": 12, "sql": 14, "plpgsql": 13563}
 DEFAULT_COLLATION: Final = 100
 COLLATIONS: Final = {"default": DEFAULT_COLLATION, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.utf8": 12341}
 
@@ -233,7 +234,12 @@ class SchemaObjects:
         keys = (
             f"{one.oid} {own.name}" for one in self.tables.values() for own in one.table.columns if has_default(own)
         )
-        return assigned_oids(OidKind.DEFAULT, keys)
+        rules = (str(one.oid) for one in self.tables.values() if one.kind != TABLE)
+        return assigned_oids(OidKind.DEFAULT, [*keys, *rules])
+
+    def rule_oid(self, view: PgRelation) -> int:
+        """Return the OID of a row of pg_rewrite. Those share their numbers with the defaults."""
+        return self._default_oids[str(view.oid)]
 
     def default_oid(self, table: PgRelation, column: ColumnDefinition) -> int:
         """Return the OID of a row of pg_attrdef."""

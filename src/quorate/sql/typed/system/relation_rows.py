@@ -7,7 +7,6 @@ from typing import Final
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
-from quorate.sql.typed.schema.texts import columns_of
 from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import (
@@ -235,47 +234,6 @@ def _comments(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
 def comment_row(table: str, oid: int, text: str) -> Row:
     """Return a row of pg_description for an object in a table of the catalog."""
     return {"objoid": oid, "classoid": system_tables()[table].oid, "objsubid": 0, "description": text}
-
-
-def _dependency(table: str, oid: int, kind: str, on: PgRelation, column: str) -> Row:
-    return {
-        "classid": system_tables()[table].oid,
-        "objid": oid,
-        "refclassid": system_tables()["pg_class"].oid,
-        "refobjid": on.oid,
-        "refobjsubid": on.number_of(column),
-        "deptype": kind,
-    }
-
-
-@relation_rows("pg_depend")
-def _dependencies(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
-    objects = snapshot.objects
-    for one in relation.dependents:
-        if one.column:
-            kind = "i" if one.column.identity in _IDENTITIES else "a"
-            yield _dependency("pg_class", one.oid, kind, relation, one.column.name)
-            if one.column.identity == "serial":
-                yield _dependency("pg_attrdef", objects.default_oid(relation, one.column), "n", one, "")
-        elif one.constraint:
-            key = {
-                "refclassid": system_tables()["pg_constraint"].oid,
-                "refobjid": objects.constraint_oid(relation, one.name),
-            }
-            yield _dependency("pg_class", one.oid, "i", relation, "") | key
-        elif one.index:
-            used = sorted(filter(relation.number_of, columns_of(one.index)))
-            yield from (_dependency("pg_class", one.oid, "a", relation, name) for name in used)
-    for column in filter(has_default, relation.table.columns if relation.has_rows else ()):
-        kind = "i" if column.generated else "a"
-        yield _dependency("pg_attrdef", objects.default_oid(relation, column), kind, relation, column.name)
-    for constraint in relation.constraints:
-        oid = objects.constraint_oid(relation, constraint.name)
-        yield from (_dependency("pg_constraint", oid, "a", relation, name) for name in constraint.columns)
-        if parent := objects.tables.get(folded(constraint.parent)):
-            yield from (_dependency("pg_constraint", oid, "n", parent, name) for name in constraint.parent_columns)
-            if index := objects.index_of(relation, constraint):
-                yield _dependency("pg_constraint", oid, "n", index, "")
 
 
 # -- the views of pg_catalog --------

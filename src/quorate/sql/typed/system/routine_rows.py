@@ -2,31 +2,31 @@
 
 import json
 from collections.abc import Iterator
-from functools import cache
 from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.routines.firing import function_of
 from quorate.sql.typed.routines.model import ROW_EVENTS, FunctionDefinition, TriggerDefinition
-from quorate.sql.typed.routines.sources import trigger_source
+from quorate.sql.typed.routines.sources import option_lines, trigger_source
 from quorate.sql.typed.schema.columns import relation_of
+from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.syntax import literal
-from quorate.sql.typed.system.database_rows import CODEC_OIDS
+from quorate.sql.typed.system.built_in_functions import built_in_functions
 from quorate.sql.typed.system.expressions import expression_text
-from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, PgRelation, Row
+from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, PgRelation, Row, SchemaObjects
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function, database_rows, relation_rows
 from quorate.sql.typed.system.standard_rows import full_name, standard_type
-from quorate.sql.typed.type_oids import PG_TYPES, OidKind, assigned_oids, numbers_of
+from quorate.sql.typed.type_oids import PG_TYPES
 from quorate.sqlcore import folded
-from quorate.sqlvalues import SIGNATURES, SqlType, dumped, quote_ident
+from quorate.sqlvalues import dumped, quote_ident
 
-_LANGUAGES: Final = {"internal": 12, "sql": 14, "plpgsql": 13563}
 _TYPE_BITS: Final = {"row": 1, "before": 2, "insert": 4, "delete": 8, "update": 16, "truncate": 32}
 
 
 @database_rows("pg_language")
 def _languages(_snapshot: CatalogSnapshot) -> Iterator[Row]:
-    for name, oid in _LANGUAGES.items():
+    for name, oid in LANGUAGES.items():
         yield {"oid": oid, "lanname": name, "lanispl": name == "plpgsql", "lanpltrusted": name != "internal"}
 
 
@@ -36,47 +36,23 @@ def _result_oid(snapshot: CatalogSnapshot, function: FunctionDefinition) -> int:
     return snapshot.objects.numbers_of(function.result).oid
 
 
-def _declared_oid(declared: str) -> int:
-    """Return the OID for a type in a `Signature`."""
-    name = "record" if "," in declared else declared.rsplit(maxsplit=1)[-1]
-    return numbers_of(SqlType({"array": "anyarray", "element": "anyelement"}.get(name, name))).oid
-
-
-@cache
-def _built_in_functions() -> list[Row]:
-    """Describe those of the library. Migrations ask whether one exists before they use it."""
-    forms = {
-        f"{name} {one.arguments}": (name, one)
-        for name in filter(str.isidentifier, SIGNATURES)
-        for one in SIGNATURES[name]
-    }
-    common = {"pronamespace": NAMESPACES["pg_catalog"], "prolang": _LANGUAGES["internal"]}
-    rows: list[Row] = [{"oid": oid, "proname": name, "proargtypes": "[]", **common} for name, oid in CODEC_OIDS.items()]
-    for key, oid in assigned_oids(OidKind.BUILT_IN, forms).items():
-        name, form = forms[key]
-        row = {
-            "oid": oid,
-            "proname": name,
-            "prokind": "a" if form.role == "aggregate" else "f",
-            "proretset": form.role == "set",
-            "pronargs": len(form.arguments),
-            "prorettype": _declared_oid(form.result),
-            "proargtypes": dumped(list(map(_declared_oid, form.arguments))),
-        }
-        rows.append(row | common)
-    return rows
+def _default_text(objects: SchemaObjects, argument: ColumnDefinition) -> str:
+    return expression_text(argument.default, {}, objects.relations, objects.type_of(argument).name, is_pretty=False)
 
 
 @database_rows("pg_proc")
 def _functions(snapshot: CatalogSnapshot) -> Iterator[Row]:
-    yield from _built_in_functions()
+    installed = ("", *snapshot.objects.catalog.extensions())
+    yield from (row for extension, row in built_in_functions() if extension in installed)
     for oid, function in snapshot.objects.functions.items():
         names = [one.name for one in function.arguments]
+        defaults = ", ".join(_default_text(snapshot.objects, one) for one in function.arguments if one.default)
+        path = ", ".join(map(quote_ident, function.search_path))
         yield {
             "oid": oid,
             "proname": function.name,
             "pronamespace": NAMESPACES[PUBLIC],
-            "prolang": _LANGUAGES[function.language],
+            "prolang": LANGUAGES[function.language],
             "proisstrict": function.is_strict,
             "provolatile": function.volatility[0],
             "pronargs": len(names),
@@ -85,6 +61,11 @@ def _functions(snapshot: CatalogSnapshot) -> Iterator[Row]:
             "proargtypes": dumped([snapshot.objects.numbers_of(one).oid for one in function.arguments]),
             "proargnames": dumped(names) if any(names) else None,
             "prosrc": function.body,
+            "proargdefaults": json.dumps([defaults, defaults]) if defaults else None,
+            "prosecdef": function.security == "definer",
+            "proleakproof": function.is_leakproof,
+            "proparallel": function.parallel[0],
+            "proconfig": dumped([f"search_path={path}"]) if path else None,
         }
 
 
@@ -116,10 +97,7 @@ def _arguments_text(snapshot: CatalogSnapshot, oid: int, *, with_defaults: bool 
         words = [quote_ident(one.name)] if one.name else []
         words.append(snapshot.call("format_type", objects.numbers_of(one).oid, None))
         if one.default and with_defaults:
-            words += [
-                "DEFAULT",
-                expression_text(one.default, {}, objects.relations, objects.type_of(one).name, is_pretty=False),
-            ]
+            words += ["DEFAULT", _default_text(objects, one)]
         texts.append(" ".join(words))
     return ", ".join(texts)
 
@@ -139,9 +117,6 @@ def _result_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
 def _function_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
     if (function := snapshot.objects.functions.get(oid)) is None:
         return None
-    options = "" if function.volatility == "volatile" else f" {function.volatility.upper()}"
-    if function.is_strict:
-        options += " STRICT"
     tag = "$function"
     while tag in function.body:
         tag += "x"
@@ -149,10 +124,10 @@ def _function_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
         f"CREATE OR REPLACE FUNCTION {PUBLIC}.{quote_ident(function.name)}({_arguments_text(snapshot, oid)})",
         f" RETURNS {_result_text(snapshot, oid)}",
         f" LANGUAGE {function.language}",
-        options,
+        *(f" {one}" for one in option_lines(function)),
         f"AS {tag}${function.body}{tag}$",
     ]
-    return "".join(f"{line}\n" for line in lines if line)
+    return "".join(f"{line}\n" for line in lines)
 
 
 # -- triggers --------
@@ -167,7 +142,7 @@ def _triggers(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
             "oid": objects.trigger_oids[trigger.key],
             "tgrelid": relation.oid,
             "tgname": trigger.name,
-            "tgfoid": next((oid for oid, one in objects.functions.items() if one.name == trigger.function), 0),
+            "tgfoid": snapshot.row("pg_proc", "proname", function_of(trigger, objects.catalog.routines).name)["oid"],
             "tgtype": sum(bit for word, bit in _TYPE_BITS.items() if word in words),
             "tgenabled": trigger.state,
             "tgconstraint": objects.constraint_oid(relation, trigger.name) if trigger.is_constraint else 0,

@@ -7,8 +7,9 @@ from itertools import chain, count
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.facts import Role
-from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Output, Scope, Unit
 from quorate.sql.typed.stored_views import zone_of_literals
@@ -20,6 +21,7 @@ from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import BOOL, TEXT, UNKNOWN, quote_ident
 
+_BOUND_TO_QUERY: Final = (nodes.Reference, nodes.FunctionCall, nodes.Subquery, nodes.Quantified)
 _INDENT: Final = 8
 _NO_NAME: Final = "?column?"
 
@@ -30,15 +32,15 @@ def view_text(catalog: Catalog, view: PgRelation, *, is_pretty: bool = False) ->
     if not (source and view.has_rows):
         return None
     names = [one.name for one in view.table.columns]
-    tree = view_tree(view.table, catalog)
-    if tree is None:
-        return f" {source};"
-    with suppress(sqlite3.Error), in_zone(""):
-        if not zone_of_literals(stored_text(view.table, catalog)):
+    if tree := view_tree(view.table, catalog):
+        zone = zone_of_literals(stored_text(view.table, catalog))
+        with suppress(sqlite3.Error), in_zone(""), with_literals_in(zone):
             printer = _QueryPrinter(tree, catalog, Reader(source).words, is_pretty=is_pretty)
             return with_lines(printer.query(tree.query, names)) + ";"
-    unit = Unit(catalog, tree.unit.compile_term, tree.unit.compile_query, tree=tree.query, is_stored=True)
-    current = [one.name for one in Scope(unit).rows(tree.query).columns]
+    current = names
+    if view.table.is_typed:
+        with suppress(sqlite3.Error):  # it reads a table that only SQLite knows
+            current = [one.name for one in compile_statement(source, catalog).columns]
     if len(current) != len(names):
         raise unsupported(f'showing the view "{view.name}", whose * has other columns now,', "create it again")
     if current != names:
@@ -58,6 +60,7 @@ class _QueryPrinter(TermPrinter):
     """Each method returns its text for the outermost level, and the caller indents it."""
 
     def __init__(self, tree: ViewTree, catalog: Catalog, words: list[str], *, is_pretty: bool) -> None:
+        self._tree = tree
         self._facts = tree.unit.facts
         self._outputs = tree.unit.outputs
         # The names of the sources around the current place, by the ids of their nodes.
@@ -67,9 +70,8 @@ class _QueryPrinter(TermPrinter):
         # The base class compiles terms to learn their types. Those that need their query keep their first results.
         unit = Unit(catalog, tree.unit.compile_term, tree.unit.compile_query, is_stored=True)
         for node in tree.terms():
-            if isinstance(node, nodes.Reference | nodes.FunctionCall | nodes.Subquery | nodes.Quantified):
-                if self._facts.is_compiled(node):
-                    unit.facts.replaced[id(node)] = self._facts.value(node)
+            if isinstance(node, _BOUND_TO_QUERY) and self._facts.is_compiled(node):
+                unit.facts.replaced[id(node)] = self._facts.value(node)
         super().__init__(Scope(unit), catalog.enums(), words, is_pretty=is_pretty)
 
     # -- terms --------
@@ -144,11 +146,7 @@ class _QueryPrinter(TermPrinter):
         return f"({' '.join(words)})"
 
     def _key(self, term: nodes.Term, outputs: Sequence[Output] = ()) -> str:
-        match term:
-            case nodes.Constant(int(position)) if outputs and not isinstance(position, bool):
-                term = outputs[position - 1].term
-            case nodes.Reference("", name) if not self._facts.is_compiled(term):
-                term = next((one.term for one in outputs if folded(one.value.name) == folded(name)), term)
+        term = self._tree.key_term(term, outputs)
         if not any(isinstance(one, nodes.Reference | nodes.FunctionCall) for one in walk(term)):
             raise unsupported("printing a constant key")
         text = self._text(term)

@@ -1,0 +1,100 @@
+"""The rows of pg_proc for the functions of the library. Migrations ask whether one exists before they use it."""
+
+import re
+from collections.abc import Iterator
+from functools import cache
+from typing import Final
+
+from quorate.sql.typed.calls import OF_OTHER_ROWS, RANKINGS
+from quorate.sql.typed.facts import volatility_of
+from quorate.sql.typed.routines.model import SEARCH_TRIGGER
+from quorate.sql.typed.system.database_rows import CODEC_OIDS
+from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, Row
+from quorate.sql.typed.type_oids import OidKind, assigned_oids, numbers_of
+from quorate.sqlvalues import EXTENSION_TYPES, SIGNATURES, SqlType, dumped
+
+# All of these match whole names. In PostgreSQL, the first ones are syntax.
+_HIDDEN: Final = r"current_(catalog|role)|user|(with_)?(subscript|array_slice)|json.*_op|pg_is_json|array_of.*"
+_OF_EXTENSIONS: Final = {
+    "pg_trgm": r".*similarity.*|(set|show)_limit",
+    "pgcrypto": r"digest|hmac|gen_random_bytes",
+    "unaccent": r"unaccent",
+    "uuid-ossp": r"uuid_generate.*",
+}
+_VOLATILE: Final = rf"pg_.*_size|pg_is_in_recovery|pg_partition_ancestors|{SEARCH_TRIGGER}"
+_STABLE: Final = (
+    r"(concat|convert_|current_|format|has_|jsonb?_build_|to_reg|ts_match_t|pg_(?!size_pretty)).*|(row_|array_)?to_jsonb?"
+    r"|.*(_description|(similarity|similarity_commutator)_op)|(statement|transaction)_timestamp|now|to_char|to_date"
+    r"|json_object_agg"
+    r"|array_to_string|get_current_ts_config|getdatabaseencoding|make_timestamptz|session_user|show_limit|unaccent|version"
+)
+# These match a name and its arguments: the forms that depend on the time zone or the search configuration.
+_STABLE_FORMS: Final = (
+    r"(date|date_part|date_trunc|extract|generate_series)\(.*timestamptz.*|to_timestamp\(text.*"
+    r"|(age|.*to_ts(query|vector))\(\w+\)|ts_headline\(text,tsquery.*"
+)
+_TAKING_NULL: Final = (
+    r"(array_(append|cat|positions?|prepend|remove|replace)|concat.*|format.*|jsonb?_build_.*|num_.*nulls|quote_nullable"
+    rf"|set_config|string_to_.*|{SEARCH_TRIGGER})\(.*|array_to_string\(.*,.*,.*|hstore\((.*,.*|record\))"
+)
+
+
+def _forms() -> Iterator[tuple[str, tuple[str, ...], str, str]]:
+    """Yield the name, the arguments, the result and the role of each."""
+    for spelled, forms in SIGNATURES.items():
+        name = spelled.removesuffix(" within group")
+        if name.isidentifier() and not re.fullmatch(_HIDDEN, name):
+            yield from ((name, one.arguments, one.result, one.role) for one in forms)
+    # The compiler itself knows the others.
+    yield from ((name, ("int4",) if name == "ntile" else (), kind.name, "window") for name, kind in RANKINGS.items())
+    for name in OF_OTHER_ROWS:
+        yield name, ("element", "int4") if name == "nth_value" else ("element",), "element", "window"
+    yield from ((name, ("element",), "element", "aggregate") for name in ("min", "max"))
+    yield from (("count", arguments, "int8", "aggregate") for arguments in ((), ("any",)))
+    yield SEARCH_TRIGGER, (), "trigger", "scalar"
+
+
+def _type_oid(declared: str) -> int:
+    name = "record" if "," in declared else declared.rsplit(maxsplit=1)[-1]
+    return numbers_of(SqlType({"array": "anyarray", "element": "anyelement"}.get(name, name))).oid
+
+
+def _volatility(name: str, heading: str) -> str:
+    if volatility_of(name) or re.fullmatch(_VOLATILE, name):
+        return "v"
+    return "s" if re.fullmatch(_STABLE, name) or re.fullmatch(_STABLE_FORMS, heading) else "i"
+
+
+def _extension_of(name: str, types: tuple[str, ...]) -> str:
+    found = [one for one in EXTENSION_TYPES if one in types or name.startswith(one)]
+    found += [one for one, pattern in _OF_EXTENSIONS.items() if re.fullmatch(pattern, name)]
+    return found[0] if found else ""
+
+
+@cache
+def built_in_functions() -> list[tuple[str, Row]]:
+    """Return the rows, each after the name of its extension or the empty text."""
+    forms = {f"{form[0]}({','.join(form[1])})": form for form in _forms()}
+    found = [
+        (_extension_of(name, ()), {"oid": oid, "proname": name, "proargtypes": "[]"})
+        for name, oid in CODEC_OIDS.items()
+    ]
+    for heading, oid in assigned_oids(OidKind.BUILT_IN, forms).items():
+        name, arguments, result, role = forms[heading]
+        takes_null = role == "aggregate" or (role == "window" and not arguments) or re.fullmatch(_TAKING_NULL, heading)
+        row = {
+            "oid": oid,
+            "proname": name,
+            "prokind": {"aggregate": "a", "window": "w"}.get(role, "f"),
+            "proisstrict": not takes_null,
+            "proretset": role == "set",
+            "provolatile": _volatility(name, heading),
+            "pronargs": len(arguments),
+            "prorettype": _type_oid(result),
+            "proargtypes": dumped(list(map(_type_oid, arguments))),
+        }
+        found.append((_extension_of(name, arguments), row))
+    for extension, row in found:
+        schema = PUBLIC if extension else "pg_catalog"
+        row.update(pronamespace=NAMESPACES[schema], prolang=LANGUAGES["internal"], prosrc=row["proname"])
+    return found
