@@ -103,6 +103,11 @@ def prose(value: Any) -> str:
     return "\n\n".join(paragraph(part) for part in re.split(r"\n\n(?=\S)", text))
 
 
+def introduction(module: Any) -> str:
+    """Return the docstring of a module without its lists of files, which are for contributors."""
+    return re.sub(r"(?m)(?:^.*:\n\n)?(?:^````text\n)?^[\w./]+  +\S.*\n?(?:.+\n?)*", "", prose(module))
+
+
 def members(kind: type, described: set[type]) -> Iterator[tuple[str, Any, bool]]:
     """Yield the name and value of each public method and property, and whether its first parameter is the object."""
     inherited = {above for base in kind.__mro__[1:] if base in described for above in base.__mro__}
@@ -171,7 +176,7 @@ def pages() -> dict[str, str]:
             if id(kind) not in owners:
                 owners[id(kind)] = module.__name__
                 parts += section(kind.__name__, kind, handles, described)
-        found[module.__name__] = "\n\n".join([f"# {module.__name__}", prose(module), *parts]) + "\n"
+        found[module.__name__] = "\n\n".join([f"# {module.__name__}", introduction(module), *parts]) + "\n"
     return found
 
 

@@ -44,7 +44,7 @@ def test_the_reference_has_the_exports_their_handles_and_the_frameworks(tmp_path
     assert set(quorate.__all__) - headings == {"__version__"}
     assert {"AppQueue.put", "SyncQueue.put", "Run.signal"} <= headings
     assert {"exactly_once", "QuorateBackend", "QuorateCache", "use_tickets", "race", "crash", "Card.check"} <= headings
-    assert "lock(\n    name: str | bytes, *,\n    lease: Span = 15.0,\n    wait: bool = True)" in reference
+    assert "lock(\n    name: str | bytes, *,\n    lease: Span = 15.0,\n    wait: bool = True," in reference
     assert "Write only if the key has this version" in reference
 
 
