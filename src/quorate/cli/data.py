@@ -20,17 +20,27 @@ def doctor(
     keyspace: Annotated[
         str | None, typer.Option(help="Instead check the pages of this keyspace in ranges, in the running cluster.")
     ] = None,
+    tls: Annotated[
+        bool, typer.Option("--tls", help="Instead say only whether TLS has a post-quantum key exchange here.")
+    ] = False,
 ) -> None:
     """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
     from quorate.process.maintenance import examine
-    from quorate.runtime import describe_encryption
+    from quorate.runtime import describe_encryption, describe_key_exchange
 
+    key_exchange = f"post-quantum key exchange: {describe_key_exchange()}"
+    if tls:
+        if directory is not None or keyspace is not None:
+            raise typer.BadParameter("--tls takes neither a data directory nor --keyspace")
+        echo(key_exchange)
+        return
     if directory is not None and keyspace is None:
         if directory.is_dir():  # first, so that it is also shown for a running node
             echo(f"disk encryption: {describe_encryption(directory)}")
+            echo(key_exchange)
         raise typer.Exit(0 if examine(directory, Console()) else 1)
     if directory is not None or keyspace is None:
-        raise typer.BadParameter("give either a data directory or --keyspace")
+        raise typer.BadParameter("give either a data directory or --keyspace, or --tls")
     problems = access.run(lambda db: db.ranges(keyspace).check_pages())
     echo("\n".join([*problems, "not sound" if problems else "sound"]))
     raise typer.Exit(1 if problems else 0)

@@ -26,6 +26,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.runtime.disk import RealDisk
     from quorate.runtime.disk_encryption import describe_encryption
     from quorate.runtime.files import fitting_connection_count, reserve_files
+    from quorate.runtime.key_exchange import describe_key_exchange
     from quorate.runtime.network import HANDSHAKE_COUNT_MAX, RealNetwork, RealStreams
     from quorate.runtime.outlets import drain_output, unblock_output
     from quorate.runtime.pem import plain_pem
@@ -51,6 +52,7 @@ __all__ = [
     "RealStreams",
     "client_context",
     "describe_encryption",
+    "describe_key_exchange",
     "drain_output",
     "fitting_connection_count",
     "following_context",
