@@ -51,6 +51,7 @@ class InstanceList(Protocol):
     services: dict[str, dict[str, Instance]]
     version: int
     loaded: asyncio.Event
+    changed: asyncio.Event
 
     def usable(self, service: str) -> tuple[Instance, ...]:
         """Return the instances that should get calls."""

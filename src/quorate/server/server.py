@@ -127,10 +127,19 @@ class Server:
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.tracer = self.node.tracer
             self._http.users = self.users
+            self._http.free_client_count = self._free_client_count
+            if self._resp is not None:
+                self._resp.other_clients = self._http.waiting
             self._http.application = Application(self.node, env, self.users)
             self._http.start_drill = self.drills.start
             self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
+
+    def _free_client_count(self) -> int:
+        count = self.node.config.limits.client_count_max
+        if self._resp is not None:
+            count -= len(self._resp.connections)
+        return count
 
     def _describe_calls(self, info: NodeInfo) -> None:
         config = self.node.config

@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.doors.access import Users
 from quorate.doors.http.discovery import PATHS
-from quorate.doors.http.request import HttpRequest, Refusal
+from quorate.doors.http.request import CONSUL_PATH, HttpRequest, Refusal
 from quorate.kernel.errors import Overloaded
 
 # Probes, and the files of the console, which hold no data.
@@ -21,7 +21,7 @@ async def admit(
     request: HttpRequest, address: str, users: Users, http_password: str, closed: Sequence[str]
 ) -> HttpRequest | Refusal:
     """Return the request to answer, or why it is refused. `closed` are the parts that need a login."""
-    part = "registry" if request.path.startswith(PATHS) else "status"
+    part = "registry" if request.path.startswith((*PATHS, CONSUL_PATH)) else "status"
     scheme, _, token = request.authorization.partition(b" ")
     is_bearer = scheme.lower() == b"bearer"
     has_password = is_bearer and http_password and hmac.compare_digest(token, http_password.encode())

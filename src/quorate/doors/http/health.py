@@ -54,18 +54,19 @@ def _risks(info: NodeInfo) -> Iterator[str]:
 def _health_problem(info: NodeInfo) -> str | None:
     """Return why a node cannot do the work of its role, or None if it can."""
     if info.role == "witness":
-        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else _quorum_problem(info)
-    return info.write_refusal if info.role == "edge" else _quorum_problem(info) or info.write_refusal
+        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else quorum_problem(info)
+    return info.write_refusal if info.role == "edge" else quorum_problem(info) or info.write_refusal
 
 
 def _problem(info: NodeInfo) -> str | None:
     """Return why a node cannot serve requests now, or None if it can."""
     if info.role == "edge":
         return "an edge node serves only multi-leader keyspaces; use /ready/KEYSPACE"
-    return "a witness serves no clients; use /health" if info.role == "witness" else _quorum_problem(info)
+    return "a witness serves no clients; use /health" if info.role == "witness" else quorum_problem(info)
 
 
-def _quorum_problem(info: NodeInfo) -> str | None:
+def quorum_problem(info: NodeInfo) -> str | None:
+    """Return why a node has no contact with a leader, or None if it has."""
     if info.lacks_quorum:
         return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
     if info.leader is None:

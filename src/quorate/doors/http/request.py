@@ -3,6 +3,7 @@
 import re
 from dataclasses import dataclass, replace
 from typing import Final
+from urllib.parse import parse_qsl
 
 import h11
 
@@ -12,6 +13,7 @@ from quorate.env import TraceContext
 # Envoy lists all its extensions in every request.
 BODY_BYTES_MAX: Final = 256 * 1024
 ENVOY_PATH: Final = "/v3/discovery:endpoints"
+CONSUL_PATH: Final = "/v1/"
 DRILLS_PATH: Final = "/drills/"
 APPLICATION_PATH: Final = "/app/"
 _ACTION_BYTES_MAX: Final = 64 * 1024
@@ -39,8 +41,9 @@ class HttpRequest:
     trace: TraceContext | None = None
     # Set after a login.
     may_see_names: bool = False
-    # The remaining fields are set only below APPLICATION_PATH.
+    # Only below APPLICATION_PATH and CONSUL_PATH.
     query: str = ""
+    # The remaining fields are set only below APPLICATION_PATH.
     # The values of the headers Origin and Sec-Fetch-Site, and whether there is a header Quorate-Console.
     origin: bytes = b""
     site: bytes = b""
@@ -132,7 +135,12 @@ def _read_head(request: h11.Request) -> HttpRequest | Refusal:
         origin, site = headers.get(b"origin", b""), headers.get(b"sec-fetch-site", b"")
         return replace(request_head, origin=origin, site=site, is_from_console=b"quorate-console" in headers)
     if method not in ("GET", "HEAD") and not (method == "POST" and target.startswith(DRILLS_PATH)):
-        return Refusal(405, "only GET and HEAD are supported")
+        return Refusal(405, f"only GET and HEAD are supported, got {method} {path}")
     if is_chunked or body_bytes:
         return Refusal(400, "requests with a body are not supported")
-    return HttpRequest(method, path, authorization=authorization, host=host, trace=trace)
+    head = HttpRequest(method, path, authorization=authorization, host=host, trace=trace)
+    if path.startswith(CONSUL_PATH):
+        head = replace(head, query=query)
+        if token := dict(parse_qsl(query)).get("token", "").encode() or headers.get(b"x-consul-token"):
+            head = replace(head, authorization=b"Bearer " + token)
+    return head

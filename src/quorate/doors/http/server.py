@@ -14,12 +14,13 @@ import msgspec
 
 from quorate.common.instances import InstanceList
 from quorate.doors.access import Users
+from quorate.doors.http.consul import WAITING_COUNT_MAX, ConsulApi, ConsulQuery, read_query
 from quorate.doors.http.discovery import PATHS, discover
 from quorate.doors.http.gate import admit
-from quorate.doors.http.health import probe
+from quorate.doors.http.health import probe, quorum_problem
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import Overview
-from quorate.doors.http.request import APPLICATION_PATH, DRILLS_PATH, HttpRequest, Refusal, RequestReader
+from quorate.doors.http.request import APPLICATION_PATH, CONSUL_PATH, DRILLS_PATH, HttpRequest, Refusal, RequestReader
 from quorate.env import Address, Env, Listener, Timer, Tracer
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
@@ -94,12 +95,17 @@ class HttpServer:
         self._numbers = numbers
         self._overview = overview or (lambda _has_names: Overview(info(), dict(numbers())))
         self._catalog = catalog
+        self.consul = None if catalog is None else ConsulApi(env, catalog, lambda: quorum_problem(info()) is None)
         # Takes the kind of a drill and its duration in seconds, or raises Refused.
         self.start_drill: Callable[[str, int], None] | None = None
         # Whether only this machine can connect, and no certificate protects the name.
         self.is_local = False
         self._listeners: list[Listener] = []
         self.connections: dict[_Connection, None] = {}
+        # Blocking queries. They have their own limit, so that they and short requests do not displace each other.
+        self.waiting: dict[_Connection, None] = {}
+        # The places of `limits.client_count_max` that the Redis port leaves. The node has files only for that many.
+        self.free_client_count: Callable[[], int] = lambda: 0
         self.tracer: Tracer | None = None
         self.request_count = 0
         self.refused_count = 0
@@ -124,7 +130,7 @@ class HttpServer:
         for listener in self._listeners:
             listener.close()
         self._listeners.clear()
-        for connection in list(self.connections):
+        for connection in [*self.connections, *self.waiting]:
             connection.close()
         for task in self.tasks:
             task.cancel()
@@ -216,6 +222,7 @@ class _Connection(asyncio.Protocol):
         del exc
         self._transport = None
         self._server.connections.pop(self, None)
+        self._server.waiting.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
         if self._view is not None:
@@ -236,6 +243,11 @@ class _Connection(asyncio.Protocol):
             self._view = None if found.method == "POST" else task
             self._server.tasks[task] = None
             task.add_done_callback(self._server.tasks.pop)
+        elif self._server.consul and isinstance(found, HttpRequest) and found.path.startswith(CONSUL_PATH):
+            self._view = self._server.env.background.spawn(
+                self._serve_consul(found, self._server.consul), name="Consul query"
+            )
+            self._login = self._view
         elif users and isinstance(found, HttpRequest) and (found.authorization or self._server.config.closed):
             self._login = self._server.env.background.spawn(
                 self._log_in(found, self._address(), users), name="HTTP login"
@@ -248,16 +260,57 @@ class _Connection(asyncio.Protocol):
 
     async def _serve(self, request: HttpRequest, address: str, application: _Application) -> None:
         server, config = self._server, self._server.config
-        if self._timer is not None and self._transport is not None:
-            self._timer.cancel()
-            self._timer = server.env.clock.call_after(
-                Duration(APPLICATION_TIMEOUT_S * SECOND + config.timeout), self._abort
-            )
+        self._allow_time(APPLICATION_TIMEOUT_S)
         server.request_count += 1
         found = await application.answer(request, address, config.password if config.reaches_data else "")
         if self._transport is not None and not self._transport.is_closing():
             response = _text(found.status, found.reason) if isinstance(found, Refusal) else (200, _JSON, found)
             self._answer(*response, has_body=request.method != "HEAD")
+
+    def _allow_time(self, work_s: float) -> None:
+        server = self._server
+        if self._timer is not None and self._transport is not None:
+            self._timer.cancel()
+            self._timer = server.env.clock.call_after(
+                Duration(round(work_s * SECOND) + server.config.timeout), self._abort
+            )
+
+    async def _serve_consul(self, request: HttpRequest, consul: ConsulApi) -> None:
+        self._server.request_count += 1
+        query = await self._check_token(request) or read_query(request)
+        if isinstance(query, ConsulQuery) and query.known_index:
+            # The user may lose its right while it waits.
+            query = await self._block(query, consul) or await self._check_token(request) or query
+        found = query if isinstance(query, Refusal) else await consul.answer(query)
+        if self._transport is None or self._transport.is_closing():
+            return
+        if isinstance(found, Refusal):
+            self._respond(found)
+        else:
+            body, headers = found
+            self._answer(200, _JSON, body, has_body=request.method != "HEAD", headers=headers)
+
+    async def _check_token(self, request: HttpRequest) -> Refusal | None:
+        server = self._server
+        if server.users is None:
+            return None
+        found = await admit(request, self._address(), server.users, server.config.password, server.config.closed)
+        if not isinstance(found, Refusal):
+            return None
+        if found.status == 401:  # Consul's clients take that for "ACLs are disabled"
+            return Refusal(403, "Permission denied: the token must be user:password, or http_password")
+        return found
+
+    async def _block(self, query: ConsulQuery, consul: ConsulApi) -> Refusal | None:
+        server = self._server
+        if len(server.waiting) >= min(WAITING_COUNT_MAX, server.free_client_count() // 2):
+            return Refusal(429, f"this node already has {len(server.waiting)} blocking queries; ask another one")
+        server.connections.pop(self, None)
+        server.waiting[self] = None
+        self._allow_time(query.wait_s)
+        await consul.wait(query)
+        self._allow_time(0)
+        return None
 
     async def _log_in(self, request: HttpRequest, address: str, users: Users) -> None:
         found = await admit(request, address, users, self._server.config.password, self._server.config.closed)
@@ -284,14 +337,17 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _answer(self, status: int, content_type: str, body: bytes, *, has_body: bool) -> None:
+    def _answer(
+        self, status: int, content_type: str, body: bytes, *, has_body: bool, headers: Mapping[str, str] | None = None
+    ) -> None:
         assert self._transport is not None, "a response needs a connection"
         self._is_answered = True
         allow = "Allow: GET, HEAD\r\n" if status == 405 else ""
         challenge = "WWW-Authenticate: Bearer\r\n" if status == 401 else ""
+        more = "".join(f"{name}: {text}\r\n" for name, text in (headers or {}).items())
         head = (
             f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {content_type}\r\n"
-            f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\n{allow}{challenge}"
+            f"Content-Length: {len(body)}\r\nCache-Control: no-store\r\n{allow}{challenge}{more}"
             f"Content-Security-Policy: {_POLICY}\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n"
             "Connection: close\r\n\r\n"
         )

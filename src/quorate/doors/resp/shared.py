@@ -1,7 +1,7 @@
 """What the connections of one Redis port share: the parts that serve them, counters, and CLIENT PAUSE."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from typing import Final, Generic, Protocol, TypeVar, cast
 
 from quorate.doors.access import Users, configured_users
@@ -94,6 +94,8 @@ class SharedState(Generic[C]):
         self.overrun_count = 0
         self.received_bytes = 0
         self.sent_bytes = 0
+        # Connections of another port that count towards the limit of this one.
+        self.other_clients: Sized = ()
         self._unflushed: dict[C, None] = {}
         self._pause_timer: Timer | None = None
         self._is_stopping = False
@@ -101,9 +103,10 @@ class SharedState(Generic[C]):
 
     def admit(self, connection: C) -> ReplyError | None:
         """Register a new connection, or return why it is refused."""
-        room_count = self.config.connection_count_max - len(self.connections) + len(self.accounts.strangers.connections)
+        count_max = self.config.connection_count_max - len(self.other_clients)
+        room_count = count_max - len(self.connections) + len(self.accounts.strangers.connections)
         self._drop_strangers(min(self.config.stranger_count_max, room_count) - 1)
-        if len(self.connections) >= self.config.connection_count_max or self._is_stopping:
+        if len(self.connections) >= count_max or self._is_stopping:
             self.refused_count += 1
             return _STOPPING if self._is_stopping else _TOO_MANY
         self.accepted_count += 1

@@ -39,6 +39,8 @@ class Catalog:
         self.port_keys: dict[str, PortKey] = {}
         # Grows with every change.
         self.version = 0
+        # Wakes those who wait at the next change. It never stays set.
+        self.changed = asyncio.Event()
         # Until it is set, a service without instances may just not have been read yet.
         self.loaded = asyncio.Event()
         self._executor = executor
@@ -81,8 +83,13 @@ class Catalog:
         self.services, self.releases = services, releases
         self.port_keys = {at: key for at, key in self.port_keys.items() if any(at in one for one in services.values())}
         self._usable = {name: self._select(name) for name in services}
-        self.version += 1
+        self._note_change()
         self.loaded.set()
+
+    def _note_change(self) -> None:
+        self.version += 1
+        self.changed.set()
+        self.changed.clear()
 
     async def _follow(self) -> None:
         """Read all records, then those that change. Return when changes were missed."""
@@ -116,7 +123,7 @@ class Catalog:
             self._put(self.services, self.releases, key, page.get(key)) for key, page in zip(keys, pages, strict=True)
         ]
         for name in filter(None, dict.fromkeys(names)):
-            self.version += 1
+            self._note_change()
             self._usable[name] = self._select(name)
             if name not in self.services:
                 del self._usable[name]
