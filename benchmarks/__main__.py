@@ -105,6 +105,14 @@ def collections(
 
 
 @app.command()
+def sharing(processes: int = 8, megabytes: int = 200) -> None:
+    """Count what the cluster sends when several processes fetch one object at once."""
+    from benchmarks.sharing import copies_sent
+
+    typer.echo(f"the cluster sent {copies_sent(processes, megabytes):.2f} times the size of the object")
+
+
+@app.command()
 def tracing(clients: int = 64, rounds: int = 5, seconds: float = 2.0) -> None:
     """Compare writes without tracing and with 1 % sampling."""
     from benchmarks.tracing import compare_tracing

@@ -29,6 +29,8 @@ IMPORTED_BY_MODULE = (
         "kernel.processes",
         "runtime.encryption",
         "services.methods",
+        "services.objects.fetching",
+        "services.objects.peers",
         "services.sql_activity",
         "sql.files",
         "sqlcore.btrees",

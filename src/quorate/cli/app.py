@@ -65,6 +65,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
             "services": "discovery:services",
             "register": "discovery:register",
             "gateway": "discovery:gateway",
+            "fetch": "fetch:fetch",
             "sidecar": "discovery:sidecar",
             "release": "release:app",
         },

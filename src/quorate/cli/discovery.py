@@ -19,6 +19,7 @@ from quorate.cli.console import Console
 from quorate.cli.envoy import FILES, LOGIN_VARIABLE, Bootstrap
 from quorate.cli.envoy_entrance import Entrance
 from quorate.cli.envoy_reports import Reports
+from quorate.cli.fetch import PEERS_DEFAULT, PeersOption, ShareOption, parse_share
 from quorate.cli.output import echo
 from quorate.cli.programs import Envoy, Program
 from quorate.env import Address
@@ -112,6 +113,8 @@ def gateway(
     cache_dir: Annotated[Path | None, typer.Option(help="Keep the files of buckets here, also over a restart.")] = None,
     cache_mib: Annotated[int, typer.Option(help="Most space that the files of buckets may take.", min=0)] = 1_024,
     max_age: Annotated[int, typer.Option(help="Seconds for which a browser may reuse a file of a bucket.", min=0)] = 0,
+    share: ShareOption = "",
+    peers: PeersOption = PEERS_DEFAULT,
 ) -> None:
     """Run Envoy as a gateway that routes requests to services by their path, with TLS, a login and rate limits."""
     address = _address(listen, "--listen")
@@ -125,6 +128,9 @@ def gateway(
     names = [name for prefix, name in by_prefix.items() if prefix not in buckets]
     bootstrap = _bootstrap(access, nodes, mtls, names)
     files: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+    share_at = parse_share(share, peers)
+    if share_at is not None and (not buckets or cache_mib < 2):
+        raise UsageError("--share needs a route to a bucket, and --cache-mib of at least 2")
     if buckets:
         from quorate.cli.file_server import serving_files
 
@@ -134,7 +140,9 @@ def gateway(
             raise UsageError("a route to a bucket needs the Redis addresses of the nodes; give them with --at")
         scratch = Path(context.with_resource(TemporaryDirectory(prefix="quorate-")))
         bootstrap.files_socket = str(scratch / "files")
-        files = serving_files(access, buckets, bootstrap.files_socket, cache_dir or scratch, cache_mib << 20, max_age)
+        files = serving_files(
+            access, buckets, bootstrap.files_socket, cache_dir or scratch, cache_mib << 20, max_age, share_at
+        )
     bootstrap.route_by_path(address, by_prefix | dict.fromkeys(buckets, FILES), entrance, proxies)
     reports = Reports(access, "" if _is_given(context, "at") else nodes, names, f"{socket.gethostname()}/{address}")
     envoy = _envoy(bootstrap, only_print, grace, reports, overdue)

@@ -91,11 +91,32 @@ def _on_disk(size: int) -> int:
     return -(-size // _BLOCK_BYTES) * _BLOCK_BYTES
 
 
+class ChunksByHash:
+    """The chunks that a gateway shares. Their keys name the bucket, because a peer may have the right to only one."""
+
+    def __init__(self, bucket: str, cache: DiskCache) -> None:
+        self._bucket = bucket
+        self._cache = cache
+
+    def get(self, digest: bytes) -> bytes | None:
+        """Return a chunk, if it is here."""
+        return self._cache.get(self._key(digest))
+
+    def put(self, digest: bytes, data: bytes) -> None:
+        """Store a chunk."""
+        self._cache.put(self._key(digest), data)
+
+    def _key(self, digest: bytes) -> str:
+        return f"{{{self._bucket}}}{digest.hex()}"
+
+
 class CachedBucket:
     """Reads a bucket through a cache. Simultaneous requests for one record or chunk share one read."""
 
-    def __init__(self, bucket: objects.Bucket, cache: DiskCache) -> None:
+    def __init__(self, bucket: objects.Bucket, cache: DiskCache, *, has_peers: bool = False) -> None:
         self._bucket, self._cache = bucket, cache
+        self._has_peers = has_peers
+        self.by_hash = ChunksByHash(bucket.name, cache)
         self._reads: dict[str, asyncio.Task[Any]] = {}
         # After the cluster has failed to answer, requests for cached files do not wait for it until this time.
         self._impatient_until = 0.0
@@ -127,15 +148,26 @@ class CachedBucket:
             reader = reader or await self._open(info.name)
             if reader.info.sha256 != info.sha256:
                 raise Replaced(f"{info.name!r} was replaced during a download")
-            self._cache.put(key, chunk := await reader.read(offset, offset + objects.CHUNK_BYTES))
+            chunk = await reader.read(offset, offset + objects.CHUNK_BYTES)
+            if self._has_peers:  # the read has put it into `by_hash`
+                self._cache.put(f"hash of {key}", hashlib.sha256(chunk).hexdigest().encode())
+            else:
+                self._cache.put(key, chunk)
             return chunk
 
         for offset in range(start - start % objects.CHUNK_BYTES, end, objects.CHUNK_BYTES):
             key = f"{info.sha256}:{offset}"
-            chunk = self._cache.get(key) or b""
+            chunk = self._cached_chunk(key) or b""
             if not chunk:
                 chunk = await asyncio.shield(self._shared(key, functools.partial(fetch, key, offset)))
             yield chunk[max(0, start - offset) : end - offset]
+
+    def _cached_chunk(self, key: str) -> bytes | None:
+        if chunk := self._cache.get(key):
+            return chunk
+        if digest := self._cache.get(f"hash of {key}"):
+            return self.by_hash.get(digest)
+        return None
 
     async def _open(self, name: str) -> objects.ObjectReader:
         key, asked_at = f"{self._bucket.name}/{name}", time.time()

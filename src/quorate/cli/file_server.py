@@ -15,20 +15,32 @@ from quorate.cli.access import Access
 from quorate.cli.file_cache import CachedBucket, DiskCache, Replaced
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services import objects
+from quorate.services.objects.peers import ShareAt, Swarm
 
 _Part = h11.Response | h11.Data
 
 
 @contextlib.asynccontextmanager
 async def serving_files(
-    access: Access, routes: Mapping[str, str], socket: str, directory: Path, limit_bytes: int, max_age_s: int
+    access: Access,
+    routes: Mapping[str, str],
+    socket: str,
+    directory: Path,
+    limit_bytes: int,
+    max_age_s: int,
+    share_at: ShareAt | None = None,
 ) -> AsyncIterator[None]:
     """Serve buckets by the prefix of the path during a block, with a cache in a directory."""
     with _locked(directory):
         cache = DiskCache(directory, limit_bytes)
-        async with access.connect() as db:
-            buckets = {prefix: CachedBucket(db.objects(name), cache) for prefix, name in routes.items()}
-            server = FileServer(buckets, max_age_s)
+        async with access.connect() as db, contextlib.AsyncExitStack() as stack:
+            buckets = [db.objects(name) for name in dict.fromkeys(routes.values())]
+            cached = {one.name: CachedBucket(one, cache, has_peers=share_at is not None) for one in buckets}
+            if share_at is not None:
+                await stack.enter_async_context(
+                    Swarm(db, share_at).sharing({one: cached[one.name].by_hash for one in buckets})
+                )
+            server = FileServer({prefix: cached[name] for prefix, name in routes.items()}, max_age_s)
             with contextlib.closing(await asyncio.start_unix_server(server.converse, socket, backlog=4_096)):
                 yield
 

@@ -7,6 +7,7 @@ Keys, after a prefix:
     row:ID:INDEX    the hash of one chunk of a blob
     mark:ID         the blob is not a named object: it is being uploaded, has been deleted, or is a payload
     until:ID        the lease of a marked blob. It expires by the clock of the store
+    peer:ADDRESS    the secret of a client that shares chunks (`peers.py`). It expires within seconds
 
 One transaction changes a row and its count, and adds or removes the chunk. So a chunk exists exactly while a row names
 it, however uploads and collectors interleave. Rows are removed only from a marked blob without a lease.
@@ -38,6 +39,7 @@ NEW: Final = b"new"
 OLD: Final = b"old"
 _RELEASED_ROW_COUNT: Final = 64
 _MARK_PAGE_COUNT: Final = 256
+_ROW_PAGE_COUNT: Final = 256
 # An owner that still uses a blob is asked again after this many grace times.
 _REVIEW_GRACE_COUNT: Final = 6
 
@@ -50,7 +52,8 @@ def new_id(db: Database) -> bytes:
     return b"%032x" % db.executor.rng.getrandbits(128)
 
 
-def _hash_of(data: bytes) -> bytes:
+def hash_of(data: bytes) -> bytes:
+    """Return the name of a chunk."""
     return hashlib.sha256(data).hexdigest().encode()
 
 
@@ -62,6 +65,8 @@ class Chunks:
         self.prefix = prefix
         self.grace_s = grace_s
         self._used_by = used_by
+        # Returns a verified chunk by its blob and its hash. It is asked before the cluster.
+        self.source: Callable[[str, bytes], Awaitable[bytes | None]] | None = None
 
     def lease_key(self, blob: bytes) -> bytes:
         """Return the key of the lease of a blob."""
@@ -77,7 +82,7 @@ class Chunks:
 
     async def add(self, tx: Transaction, blob: bytes, index: int, data: bytes, owner: bytes = b"") -> None:
         """Add the next chunk of a blob, unless an earlier call has added it. Raise Refused if the lease has ended."""
-        digest, row = _hash_of(data), self._row_key(blob, index)
+        digest, row = hash_of(data), self._row_key(blob, index)
         chunk, counter = self._key(b"chunk", digest), self._key(b"count", digest)
         lease, added, count, stored = await tx.get_many([self.lease_key(blob), row, counter, chunk])
         if index and lease != NEW:
@@ -113,13 +118,27 @@ class Chunks:
         row = self._row_key(blob, index)
         if (digest := await self.db.get(row)) is None:
             return None
-        data = await self.db.get(self._key(b"chunk", digest))
-        if data is not None and _hash_of(data) == digest:
+        if self.source is not None and (shared := await self.source(blob.decode(), digest)):
+            return shared
+        data = await self.stored(digest)
+        if data is not None and hash_of(data) == digest:
             return data
         if await self.db.get(row) is None:  # collected between the two reads
             return None
         problem = "is missing" if data is None else "does not match its hash"
         raise Corrupt(f"{what} is damaged: the chunk at byte {index * CHUNK_BYTES:,} {problem}; store it again")
+
+    async def stored(self, digest: bytes) -> bytes | None:
+        """Return what the cluster has under a hash, without checking it."""
+        return await self.db.get(self._key(b"chunk", digest))
+
+    async def digests(self, blob: bytes, count: int) -> list[bytes]:
+        """Return the hashes of the first chunks of a blob. That of a collected chunk is empty."""
+        found: list[bytes] = []
+        for start in range(0, count, _ROW_PAGE_COUNT):
+            rows = [self._row_key(blob, index) for index in range(start, min(start + _ROW_PAGE_COUNT, count))]
+            found += [digest or b"" for digest in await self.db.get_many(rows)]
+        return found
 
     async def extend(self, blob: bytes, grace_s: float) -> None:
         """Extend the lease of a blob if it has been retired, and this client may write."""
