@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 import redis
@@ -30,7 +31,7 @@ optional_on = ["redis"]
 """
 
 
-def copies_sent(process_count: int, megabytes: int) -> float:
+def copies_sent(process_count: int, megabytes: int, *more_options: str) -> float:
     """Return all bytes that the node sends to clients during the fetches, divided by the size of the object."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -48,13 +49,21 @@ def copies_sent(process_count: int, megabytes: int) -> float:
             redis.Redis(*address, password="secret", ssl=True, ssl_ca_certs=authority, socket_timeout=120)
         )
         before = counters.info("stats")["total_net_output_bytes"]
-        options = [f"--at={address}", "--password=secret", f"--authority={authority}", "--share=127.0.0.1:0"]
+        options = [
+            f"--at={address}",
+            "--password=secret",
+            f"--authority={authority}",
+            "--share=127.0.0.1:0",
+            *more_options,
+        ]
         files = [directory / f"copy-{number}" for number in range(process_count)]
         fetches = [
             stack.enter_context(running(*_QUORATE, "mesh", "fetch", "models/model", file, *options)) for file in files
         ]
         for process, file in zip(fetches, files, strict=True):
-            if process.wait():
+            while process.poll() is None and not file.exists():
+                time.sleep(0.1)
+            if process.returncode:
                 raise subprocess.CalledProcessError(process.returncode, process.args)
             with file.open("rb") as copy:
                 assert hashlib.file_digest(copy, "sha256").hexdigest() == info.sha256, "a copy differs"

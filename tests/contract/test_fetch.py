@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 def test_the_cluster_sends_at_most_two_copies_to_eight_processes():
-    assert 1 <= copies_sent(8, sized(quick=20, soak=200)) <= 2
+    """They stay for each other, however long a busy machine needs to start them."""
+    assert 1 <= copies_sent(8, sized(quick=20, soak=200), "--linger=600") <= 2
 
 
 def test_a_fetch_gets_the_chunks_of_a_gateway_and_refuses_bad_input(make_cluster, tmp_path):

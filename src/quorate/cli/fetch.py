@@ -53,8 +53,8 @@ def fetch(
     share: ShareOption = "",
     peers: PeersOption = PEERS_DEFAULT,
     linger: Annotated[
-        int, typer.Option(help="Most seconds to stay for peers when the file is complete.", min=0, max=86_400)
-    ] = 60,
+        int, typer.Option(help="With --share, end when no peer has asked for this many seconds.", min=0, max=86_400)
+    ] = 10,
 ) -> None:
     """Copy an object into a file. With --share, many machines get it mostly from each other."""
     from quorate.services.objects.fetching import fetch_file

@@ -29,7 +29,9 @@ def describe_key_exchange() -> str:
 def _offered_groups() -> list[int]:
     sent = ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), sent).do_handshake()
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
+            ssl.MemoryBIO(), sent, server_hostname="localhost"
+        ).do_handshake()
     hello = BytesIO(sent.read()[_FIXED_BYTES:])
     for length_bytes in (1, 2, 1):  # the session, the ciphers, the methods of compression
         _vector(hello, length_bytes)

@@ -52,14 +52,14 @@ def here(fleet):
     return ShareAt("peers", Address(fleet.world.lab.host.ip, 0))
 
 
-async def fetch(db, path, share_at, linger_s=60):
+async def fetch(db, path, share_at, linger_s=10):
     await fetching.fetch_file(
         db.objects("b"), "model", path, share_at=share_at, linger_s=linger_s, on_done=lambda *_: None
     )
     return path.read_bytes()
 
 
-@pytest.mark.parametrize(("gap_s", "linger_s"), [(0, 60), (0.1, 0), (2, 60)])
+@pytest.mark.parametrize(("gap_s", "linger_s"), [(0, 10), (0.1, 0), (8, 10)])
 def test_eight_fetchers_cost_the_cluster_at_most_two_copies(tmp_path, sent, gap_s, linger_s):
     """Also if each starts only when the one before has finished, or if the first ones leave at once."""
 
@@ -104,7 +104,7 @@ def test_a_faulty_peer_costs_only_time(tmp_path, sent, caplog, fault, reason):
                     await db.executor.env.streams.listen(address, Trickle)
                 await db.put(f"quorate:objects:{{b}}:peer:{address}", b"{}")
                 await stack.enter_async_context(db.serve("peers", **address._asdict(), meta={"blob": ""}, check=None))
-            async with asyncio.timeout(30):
+            async with asyncio.timeout(40):
                 assert (
                     await asyncio.gather(*(fetch(db, tmp_path / name, here(fleet)) for name in "abcd")) == [MODEL] * 4
                 )

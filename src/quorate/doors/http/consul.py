@@ -32,7 +32,7 @@ _HASH_RANGE: Final = 1 << 21
 _PARAMETERS: Final = ("dc", "index", "pretty", "stale", "token", "wait")
 _FILTERS: Final = {"catalog/service": ("tag",), "health/service": ("passing", "tag")}
 _UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3_600.0}
-_SPAN: Final = rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNITS_S)})"
+_SPAN: Final = rf"([0-9]{{1,19}}(?:\.[0-9]{{0,19}})?|\.[0-9]{{1,19}})({'|'.join(_UNITS_S)})"
 _DEFAULT_WAIT_S: Final = 300.0
 _TRUTHS: Final = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 

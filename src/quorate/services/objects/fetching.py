@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import fcntl
 import hashlib
+import math
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +17,7 @@ from quorate.services.objects.chunks import CHUNK_BYTES
 from quorate.services.objects.peers import ShareAt, Swarm
 
 _PARALLEL_COUNT: Final = 4
-_IDLE_S: Final = 3.0
+_OVERTIME_S_MAX: Final = 60.0
 
 
 async def fetch_file(
@@ -31,7 +32,7 @@ async def fetch_file(
     """Replace a file, at once, with the version that an object has now.
 
     `on_done` gets the object and the bytes that came from peers, as soon as the file is in place. Peers that are behind
-    would have to ask the cluster again if this one left then. So it stays while they ask, at most for `linger_s`.
+    would have to ask the cluster again if this one left then. So it stays until none has asked for `linger_s`.
     """
     reader = await bucket.open(name)
     blob = reader._stored.blob
@@ -52,12 +53,12 @@ async def fetch_file(
 
 
 async def _linger(swarm: Swarm, linger_s: float) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(linger_s):
-            served_count = None
-            while served_count != swarm.served_count:
-                served_count = swarm.served_count
-                await asyncio.sleep(_IDLE_S)
+    # New peers may keep coming, and a script may be waiting for this process.
+    latest = swarm.clock.now() + _OVERTIME_S_MAX
+    left_s = linger_s
+    while left_s > 0:
+        await asyncio.sleep(math.ceil(left_s))
+        left_s = min(swarm.served_at, latest) + linger_s - swarm.clock.now()
 
 
 class _PartialFile:

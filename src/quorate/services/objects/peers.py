@@ -74,10 +74,11 @@ class Swarm:
         self.db = db
         self.address = at.address
         self.pin = ""
+        self.clock = EnvClock(db.executor.env)
         self.channels = Channels(db)
-        # What has come from peers, and how many chunks they got here.
+        # What has come from peers, and when one last got a chunk here.
         self.received_bytes = 0
-        self.served_count = 0
+        self.served_at = self.clock.now()
         self._service = at.service
         self._blob = blob
         self._catalog = Catalog(db.executor, at.service)
@@ -150,7 +151,7 @@ class Swarm:
             raise UsageError(f"the methods are look and provide, got {call.method!r}")
         if not data:
             return b""
-        self.served_count += 1
+        self.served_at = self.clock.now()
         return data
 
 
@@ -159,7 +160,7 @@ class _SharedBucket:
         self.store = store
         self._swarm = swarm
         self._db = swarm.db
-        self._clock = EnvClock(swarm.db.executor.env)
+        self._clock = swarm.clock
         self._name = bucket.name
         self._chunks = bucket._chunks
         # Both with the time at which they end.
@@ -256,8 +257,9 @@ class _SharedBucket:
             if self._clock.now() > end:
                 break
             if data := await self._ask(peer, method, blob, digest, timeout_s):
-                self._swarm.received_bytes += len(data)
-                self.store.put(digest, data)
+                if self.store.get(digest) is None:  # else a search for a peer has found it meanwhile
+                    self._swarm.received_bytes += len(data)
+                    self.store.put(digest, data)
                 return data
         return None
 
