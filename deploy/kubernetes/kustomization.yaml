@@ -1,4 +1,4 @@
-# Needs the directory `cluster` from `quorate init`. See docs/operations/deployment.md.
+# Needs the directory `cluster` from `quorate init`. See docs/operations/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quorate

@@ -16,7 +16,8 @@ ROOT = Path(__file__).parents[2]
 
 def test_the_threat_model_names_existing_tests():
     sources = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
-    names = re.findall(r"`(test_\w+)`", (ROOT / "docs" / "operations/security.md").read_text())
+    names = re.findall(r"`(test_\w+)`", (ROOT / "docs" / "operations/threat-model.md").read_text())
+    assert names
     assert [name for name in names if f"def {name}(" not in sources] == []
 
 

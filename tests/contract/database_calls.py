@@ -1,6 +1,6 @@
 """Every call of `Database`, with the result that it has wherever it works. `p` is a key prefix that only this call uses.
 
-The docstring of a call is its row in the table of docs/start/growing-into-ranges.md.
+The docstring of a call is its row in the table of docs/keys/what-works-where.md.
 """
 
 import asyncio

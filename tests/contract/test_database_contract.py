@@ -19,7 +19,7 @@ from tests.contract.database_calls import CALLS
 
 pytestmark = pytest.mark.slow
 
-PAGE = Path(__file__).parents[2] / "docs" / "start/growing-into-ranges.md"
+PAGE = Path(__file__).parents[2] / "docs" / "keys/what-works-where.md"
 STORAGE = Storage(checkpoint_entry_count=10_000, reserve_bytes=0, segment_bytes_max=1 << 20, free_bytes_min=1)
 KINDS = {
     "default keyspace": None,

@@ -87,7 +87,7 @@ class Source:
         except Refused as cause:
             if "unknown command" not in str(cause):
                 raise
-            raise Refused(f"{at} has no online backups; for version 0.1.0, see docs/operations/upgrades.md") from cause
+            raise Refused(f"{at} has no online backups; for version 0.1.0, see docs/older/upgrading.md") from cause
 
     async def on_any(self, work: Callable[[Address], Awaitable[T]]) -> T:
         """Return the result of the first node that completes some work. Wait for an election if necessary."""

@@ -179,7 +179,7 @@ class Exports:
         self._used_at = self._clock.now()
         if self._context.config.audit:
             raise Refused(
-                "an audit log is backed up by copying the directory of a stopped node; see docs/operations/backups.md"
+                "an audit log is backed up by copying the directory of a stopped node; see docs/keys/audit-log.md"
             )
         match args:
             case [b"DESCRIBE"]:

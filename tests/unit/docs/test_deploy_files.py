@@ -17,7 +17,7 @@ from quorate.doors.http.metrics import _JOB_STATES
 from quorate.process.config_file import load_config
 
 ROOT = Path(__file__).parents[3]
-PAGE = (ROOT / "docs" / "operations/deployment.md").read_text()
+PAGE = "".join((ROOT / "docs" / "operations" / name).read_text() for name in ("deployment.md", "kubernetes.md"))
 
 
 @pytest.fixture(scope="module")

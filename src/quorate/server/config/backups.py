@@ -9,7 +9,7 @@ _CENTURY_S = 100 * 365 * 86_400
 
 
 class Backups(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[backups]: [continuous backups](../operations/backups.md) with restore tests, the same on all nodes."""
+    """[backups]: [Continuous backups](../operations/backups.md) with restore tests, the same on all nodes."""
 
     # s3://bucket/prefix, or a directory that all nodes share. "": this node takes no backups.
     repository: str = ""

@@ -16,7 +16,7 @@ class DatabaseEviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Eviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[eviction]: [limits on the size of databases](../keys/eviction.md), the same on all nodes."""
+    """[eviction]: [Limits on the size of databases](../keys/eviction.md), the same on all nodes."""
 
     # The limit of each database, in bytes or with a unit, such as "2gb". Default: none, or what CONFIG SET has set.
     maxmemory: int | str = ""

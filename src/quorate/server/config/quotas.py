@@ -6,7 +6,7 @@ from quorate.store import maxmemory
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """[quotas]: [limits on stored bytes](../operations/security.md#quotas), such as "2gb", the same on all nodes."""
+    """[quotas]: [Limits on stored bytes](../operations/quotas.md), such as "2gb", the same on all nodes."""
 
     # The size of an SQL database: name → limit. The name "*" stands for each other database; the limit 0 for none.
     databases: dict[str, int | str] = {}
