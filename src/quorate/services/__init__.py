@@ -38,6 +38,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.queues.schedules import Plan
     from quorate.services.queues.worker import Drop, Worker, running_job
     from quorate.services.rates import ClusterRate
+    from quorate.services.read_write_locks import WRITER_MARK as WRITER_MARK
     from quorate.services.registry.catalog import Catalog
     from quorate.services.registry.health import health_check
     from quorate.services.registry.registration import Registration

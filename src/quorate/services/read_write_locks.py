@@ -20,8 +20,9 @@ from quorate.kernel import TimeSpan
 from quorate.kernel.errors import ConnectionLost, DiskFull, Fenced, Refused
 
 PLACE_COUNT: Final = 1_000
-# The first character of a reader's name. All other holders have only hexadecimal digits.
-_READER: Final = b"r"
+# The first character of a holder's name. The holders of other locks have only hexadecimal digits.
+_READER_MARK: Final = b"r"
+WRITER_MARK: Final = b"w"
 _POLL_S: Final = 0.1
 
 
@@ -65,6 +66,8 @@ def _attachment(name: bytes, epoch: int, key: bytes) -> list[bytes]:
 class WriteLock(Lock):
     """A lock that waits for all earlier readers and writers."""
 
+    _MARK = WRITER_MARK
+
     def __init__(self, db: Database, name: bytes, lease: TimeSpan, *, wait: bool, timeout: TimeSpan | None) -> None:
         super().__init__(
             db.executor,
@@ -79,6 +82,12 @@ class WriteLock(Lock):
         )
         self._db = db
         self._finds_cycles = True
+
+    def _choose_holder(self) -> None:
+        super()._choose_holder()
+        # The length stays, because every user may watch for the grant to a name of this length.
+        self._holder = self._MARK + self._holder[1:]
+        self._request[2] = self._holder
 
     def _obstacles(self, places: dict[int, bytes], epoch: int) -> list[int]:
         """Return the places that must end before the one with this epoch has the lock."""
@@ -113,11 +122,7 @@ class WriteLock(Lock):
 class ReadLock(WriteLock):
     """A lock that waits only for earlier writers."""
 
-    def _choose_holder(self) -> None:
-        super()._choose_holder()
-        # The length stays, because every user may watch for the grant to a name of this length.
-        self._holder = _READER + self._holder[1:]
-        self._request[2] = self._holder
+    _MARK = _READER_MARK
 
     def _obstacles(self, places: dict[int, bytes], epoch: int) -> list[int]:
-        return [other for other, holder in places.items() if other < epoch and not holder.startswith(_READER)]
+        return [other for other, holder in places.items() if other < epoch and not holder.startswith(_READER_MARK)]

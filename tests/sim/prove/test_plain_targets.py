@@ -41,6 +41,14 @@ def install(db):
     def counts(job):
         db.increment("n")
 
+def writer(db):
+    with db.write_lock("l", lease=2):
+        db.put("n", (db.get("n", int) or 0) + 1)
+
+def fenced_writer(db):
+    with db.write_lock("l", lease=2) as held:
+        db.put("n", (db.get("n", int) or 0) + 1, while_held=held)
+
 def unfenced(db):
     with db.lock("l", lease=2):
         db.put("n", (db.get("n", int) or 0) + 1)
@@ -56,7 +64,7 @@ class Bank:
 
 repeats = joins = Scenario(inputs=[1], setup=shop.create_tables, invariant=lambda: len(shop.query("SELECT * FROM orders")) == 1)
 counts = charges = Scenario(inputs=[1], outside={"books.bank": Bank})
-unfenced = Scenario(kind="lock")
+unfenced = writer = fenced_writer = Scenario(kind="lock")
 """,
 }
 
@@ -82,7 +90,8 @@ def test_a_crash_after_the_commit_of_an_imported_module_repeats_its_row():
 
 @soak
 @pytest.mark.parametrize(
-    "target", ["shop.py:place", "shop.py:pay", "shop.py:checkout", "shop.py:set_state", "work.py:joins"]
+    "target",
+    ["shop.py:place", "shop.py:pay", "shop.py:checkout", "shop.py:set_state", "work.py:joins", "work.py:fenced_writer"],
 )
 def test_right_code_holds(target):
     print(card := prove(target, pairs=2))
@@ -91,7 +100,13 @@ def test_right_code_holds(target):
 
 @soak
 @pytest.mark.parametrize(
-    ("name", "words"), [("charges", "bank.charge at books.py:9"), ("counts", "2 times"), ("unfenced", "while_held")]
+    ("name", "words"),
+    [
+        ("charges", "bank.charge at books.py:9"),
+        ("counts", "2 times"),
+        ("unfenced", "while_held"),
+        ("writer", "while_held"),
+    ],
 )
 def test_wrong_code_is_refuted(name, words):
     print(card := prove(f"work.py:{name}"))

@@ -18,14 +18,14 @@ import msgspec
 
 import quorate.sql
 from quorate.api import BorrowedDatabase
-from quorate.client import RemoteExecutor
+from quorate.client import Consistency, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Refused, TimedOut, Unreachable
 from quorate.lab.campaigns import Fleet
 from quorate.lab.prove.outcomes import KEY_READS
 from quorate.lab.prove.source import Scenario
-from quorate.services import Client
+from quorate.services import WRITER_MARK, Client
 from quorate.sim import Host, Incarnation, World
 from quorate.sqlcore import quoted
 from quorate.store import Command, named_keys, transaction_parts
@@ -290,6 +290,17 @@ class Tap(RemoteExecutor):
         self._process = process
         # Name and holder → epoch, from the grant of a lock to its release.
         self.epochs: dict[tuple[bytes, bytes], int] = {}
+        # The holders under which this process has asked for a write lock.
+        self._writers: set[bytes] = set()
+
+    async def read(self, args: list[bytes], consistency: Consistency) -> Any:
+        """Run a read-only command. A writer has its lock when it reads that it is the first in the queue."""
+        reply = await super().read(args, consistency)
+        if args[0] == b"QUORATE.HOLDERS" and reply:
+            holder, epoch, _lease_ms = reply[0]
+            if holder in self._writers:
+                self.epochs.setdefault((args[1], holder), epoch)
+        return reply
 
     async def write(self, args: list[bytes]) -> Any:
         """Run a command through the log."""
@@ -301,10 +312,13 @@ class Tap(RemoteExecutor):
         if args[0] == b"QUORATE.TAKE":
             trial.lease_s = max(trial.lease_s, int(args[3]) / 1000)
             epoch = await super().write(args)
+            if args[2].startswith(WRITER_MARK):
+                self._writers.add(args[2])
             if epoch and args[4:5] == [b"1"]:
                 self.epochs.setdefault((args[1], args[2]), epoch)
             return epoch
         if args[0] == b"QUORATE.RELEASE":
+            self._writers.discard(args[2])
             self.epochs.pop((args[1], args[2]), None)
             return await super().write(args)
         keys = [key for key in dict.fromkeys(named_keys(Command(0, args))) if not key.startswith(b"quorate:")]

@@ -221,7 +221,7 @@ def _guess_kind(node: _Function | ast.ClassDef) -> str:
     if isinstance(node, ast.FunctionDef):
         return ""
     words = {getattr(inner, "attr", None) or getattr(inner, "id", None) for inner in ast.walk(node)}
-    return "lock" if words & {"db", "lock", "leadership"} else "policy"
+    return "lock" if words & {"db", "lock", "write_lock", "leadership"} else "policy"
 
 
 def call_with(function: Callable[..., Any], args: Sequence[Any], db: object) -> Any:
