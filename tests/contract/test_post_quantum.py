@@ -1,5 +1,6 @@
 """Real handshakes use the hybrid key exchange. The group is read from the ServerHello, which is not encrypted."""
 
+import asyncio
 import contextlib
 import os
 import socket
@@ -9,11 +10,12 @@ import sys
 
 import pytest
 
+import quorate
 from benchmarks.dns import running
 from quorate.lab.processes import program
 from quorate.lab.processes.programs import NotInstalled
 from quorate.runtime import client_context, following_context, free_address, make_certificates, server_context
-from quorate.runtime.tls import self_signed_context
+from quorate.services.objects.peers import ShareAt, Swarm
 from quorate.services.rpc.protection import pinning_context
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -87,8 +89,17 @@ def test_every_port_of_a_node_uses_it_and_still_serves_other_clients(site, files
         assert group_at(address, following_context(*files), name) == X25519MLKEM768, name
 
 
-def test_remote_calls_and_peers_use_it():
-    assert group_in(hello_of(self_signed_context()[0], hello_of(pinning_context()), server_side=True)) == X25519MLKEM768
+def test_peers_that_share_chunks_use_it(site, files):
+    """Remote calls have the same contexts."""
+
+    async def group():
+        tls = dict(zip(("certificate", "key", "authority"), files, strict=True))
+        async with quorate.connect(f"quorate://{site[1]['redis']}", timeout=120, **tls) as db:
+            swarm = Swarm(db, ShareAt("peers", free_address()))
+            async with swarm.sharing({}):
+                return await asyncio.to_thread(group_at, swarm.address, pinning_context())
+
+    assert asyncio.run(group()) == X25519MLKEM768
 
 
 def test_a_gateway_uses_it_with_browsers_and_with_nodes(site, files):
