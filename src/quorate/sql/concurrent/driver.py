@@ -8,7 +8,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, Protocol, TypeVar
 
 import apsw
@@ -27,9 +27,16 @@ from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
 from quorate.sql.concurrent.runs import UnloggableError
+from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
 from quorate.sql.concurrent.temporary_tables import are_independent
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
-from quorate.sql.concurrent.unlogged import maybe_prepare_temporary, write_checked, write_each_checked
+from quorate.sql.concurrent.unlogged import (
+    maybe_prepare_temporary,
+    run_as_is,
+    run_unlogged,
+    write_checked,
+    write_each_checked,
+)
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.databases.errors import aborted, ended, to_sqlite
@@ -162,7 +169,7 @@ class Driver:
         if self.is_running:  # from a function of the application
             if kind is not StatementKind.QUERY:
                 raise NotSupportedError("a function that SQL calls can only run queries on the same connection")
-            return self._run_as_is(statement.text, items)
+            return run_as_is(self.space.engine, statement.text, items)
         if kind is StatementKind.CONTROL:
             connection._trace(statement.text, ())
             self.control(statement.text)
@@ -279,23 +286,6 @@ class Driver:
             space.session.store.latest = (Head(), 0)
         space.forget_schema()
 
-    def _run_as_is(self, text: str, items: Sequence[Any], *, counts: bool = False) -> Outcome:
-        engine, rows, count = self.space.engine, list[Any](), 0
-        columns: list[Any] = [()]
-
-        def learn(cursor: apsw.Cursor, *_: object) -> bool:
-            columns[0] = cursor.get_description()
-            return True
-
-        cursor = engine.cursor()
-        cursor.exec_trace = learn
-        for parameters in items:
-            if (first := next(cursor.execute(text, parameters), None)) is not None:
-                learn(cursor)
-                rows += [first, *cursor]
-            count += engine.changes()
-        return Outcome(rows, columns[0], count if counts else -1)
-
     def _setting(self, statement: Statement) -> Outcome:
         tx, space = self.tx, self.space
         if tx is not None and not tx.writes_pages:
@@ -310,7 +300,7 @@ class Driver:
             space.forget_schema()
         if statement.pragma == "page_size":  # SQLite expects to have read it when it opened the file
             space.engine.pragma("schema_version")
-        outcome = self._run_as_is(statement.text, [()])
+        outcome = run_as_is(self.space.engine, statement.text, [()])
         if statement.pragma == "defer_foreign_keys":
             space.defers_all = bool(space.engine.pragma("defer_foreign_keys"))
         return outcome
@@ -346,9 +336,9 @@ class Driver:
         try:
             first = next(cursor.execute(text, parameters), None)
             columns = None if first is None else cursor.get_description()
-            rows = [] if first is None else [first, *islice(cursor, PART_COUNT - 1)]
+            rows: CollectedRows = [] if first is None else [first, *islice(cursor, PART_COUNT - 1)]
             if statement.has_effects:  # they happen now, whether or not the application fetches the rows
-                rows += cursor
+                rows = collected(chain(rows, cursor))
         except BaseException:
             cursor.close(force=True)
             if seen is not None:
@@ -433,7 +423,7 @@ class Driver:
         self.space.check_schema()
         if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
             self.space.note_definition()
-        write = partial(self._run_unlogged, statement, text)
+        write = partial(run_unlogged, self.space.engine, statement, text)
         if kind is StatementKind.WRITE and tx is not None:
             if statement.steps is not None and statement.steps.postpones_keys:
                 return tx.orphans.checked(partial(write, items), lambda _: False)
@@ -444,12 +434,6 @@ class Driver:
         if tx is not None and statement.verb == "drop" and self.space.counts_violations:
             tx.needs_full_check = True
         return outcome
-
-    def _run_unlogged(self, statement: Statement, text: str, items: Sequence[Any]) -> Outcome:
-        if statement.steps is not None:
-            done = [statement.steps(text, parameters) for parameters in items]
-            return Outcome([row for rows, _ in done for row in rows], (), sum(count for _, count in done))
-        return self._run_as_is(text, items, counts=statement.changes_rows)
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""

@@ -1,4 +1,4 @@
-"""The keys of a transaction's statements that matter again at its commit."""
+"""The keys that a statement collects, and those that matter again at the commit of its transaction."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -12,6 +12,29 @@ from quorate.sqlcore import messages
 
 # Rows often have the same parents. Among this many keys, each is asked for once.
 _MERGED_COUNT_MAX: Final = 50_000
+PART_KEY_COUNT: Final = 5_000
+_PARTS: Final = msgspec.msgpack.Decoder(list[messages.Keys])
+
+
+class KeyParts:
+    """Any number of keys, in their order. A key may be in several parts."""
+
+    def __init__(self) -> None:
+        self.latest: messages.Keys = {}
+        # None while they are few.
+        self.earlier: SpooledList[messages.Keys] | None = None
+
+    def __iter__(self) -> Iterator[messages.Keys]:
+        yield from self.earlier or ()
+        yield self.latest
+
+    def add(self, keys: messages.Keys) -> None:
+        """Add the keys of a row, with their groups."""
+        if len(self.latest) >= PART_KEY_COUNT:
+            self.earlier = self.earlier or SpooledList(_PARTS)
+            self.earlier.append(self.latest, KEY_BYTES * len(self.latest))
+            self.latest = {}
+        merge(self.latest, keys)
 
 
 class KeyUse(NamedTuple):

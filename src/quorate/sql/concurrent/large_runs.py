@@ -17,7 +17,7 @@ import apsw
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.following import MissingLogError, commits_between
-from quorate.sql.concurrent.key_uses import KeyUses
+from quorate.sql.concurrent.key_uses import KeyParts, KeyUses
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import key_of_row, merge
@@ -31,6 +31,14 @@ from quorate.sqlcore import Head, RowDiffersError, View, messages
 ROW_COUNT_MIN: Final = 4_000
 PART_ROW_COUNT: Final = 2_500
 _NEWCOMER_ROUND_COUNT: Final = 5
+
+
+def is_large(run: StatementRun, obstacles: KeyParts) -> bool:
+    """Return whether a run has to be locked in parts."""
+    for keys in (obstacles, *run.guards.values()):
+        if keys.earlier is not None:
+            return True
+    return len(run.changes) + len(obstacles.latest) >= ROW_COUNT_MIN
 
 
 class RunValidity(Enum):

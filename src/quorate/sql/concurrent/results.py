@@ -1,7 +1,7 @@
 """The rows of a long query, which are read when the application asks, or before its version is left."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -24,7 +24,7 @@ class PendingRows:
         # Only the time in SQLite counts, and not what the application does between rows.
         self._left_ns = clock.deadline_ns - clock.now()
 
-    def rows(self, first: list[Any]) -> Iterator[Any]:
+    def rows(self, first: Iterable[Any]) -> Iterator[Any]:
         """Return all rows. The statement ends when they are dropped."""
         return chain(first, chain.from_iterable(iter(self._next_part, [])))
 

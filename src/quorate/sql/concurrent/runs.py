@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import zip_longest
@@ -12,10 +13,12 @@ import apsw
 import msgspec
 
 from quorate.sql.concurrent.busy_rows import BusyRows
+from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
-from quorate.sql.concurrent.row_keys import add_referenced, key_of_row, merge
+from quorate.sql.concurrent.row_keys import add_referenced, key_of_row
 from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
+from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, collected, joined
 from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
 from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import (
@@ -50,19 +53,17 @@ class StatementRun:
         self.busy_rows: BusyRows | None = None
         # The outcome of the latest run.
         self.changes = RowLog()
-        self.rows: list[Any] = []
+        self.rows: CollectedRows = []
         self.count = 0
         self.took_s = 0.0
         self.error: Exception | None = None
-        # The keys of the rows that it could not update, because of a duplicate. See `obstacles`.
-        self.refused_rows: messages.Keys = {}
         # The keys for its locking clauses, by their patience.
-        self.guards: dict[messages.Patience, messages.Keys] = {}
+        self.guards: dict[messages.Patience, KeyParts] = {}
         # The keys of the rows that an upsert has found, by the positions of their locks among the changes.
         self.conflicts = SpooledList(_CONFLICTS)
         self._space, self._items = space, items
         self._steps = steps
-        self._locked: dict[tuple[int, Values], RowChange] = {}
+        self._locked: dict[tuple[int, Values], None] = {}
         # What `undo` restores; None while there is no savepoint.
         self._before: tuple[int, int] | None = None
 
@@ -98,12 +99,12 @@ class StatementRun:
             for parameters in self._items:
                 first = len(self.changes)
                 if self._steps is None:
-                    self.rows += engine.execute(text or plan.text, parameters)
-                    self.count += engine.changes()
+                    rows = collected(engine.execute(text or plan.text, parameters))
+                    count = engine.changes()
                 else:
                     rows, count = self._steps(plan.text, parameters)
-                    self.rows += rows
-                    self.count += count
+                self.rows = joined(self.rows, rows)
+                self.count += count
                 space.deferrals.check_statement(engine)
                 # In SQLite's count, an old orphan that goes cancels a new one.
                 if checks_keys and plan.has_foreign_keys and not recorder.has_failed:
@@ -199,16 +200,19 @@ class StatementRun:
         return self.ids[self.plan.inserted].take(given)
 
     def _renumber(self) -> None:
-        tables, moved = {table.name: table for table in self.plan.renumbered}, dict[tuple[str, int], int]()
+        tables = {table.name: table for table in self.plan.renumbered}
+        moved: defaultdict[str, RowsByNumber] = defaultdict(RowsByNumber)
         renumbered = RowLog()
         for change in self.changes:
             if (table := tables.get(change.table)) is None:
                 renumbered.add(change)
                 continue
             if change.old is None and (new_id := self.ids[table].take(None)) not in (None, change.new_rowid):
-                moved[table.name, change.new_rowid] = new_id
-            change.old_rowid = moved.get((table.name, change.old_rowid), change.old_rowid)
-            change.new_rowid = moved.get((table.name, change.new_rowid), change.new_rowid)
+                moved[table.name][change.new_rowid] = (new_id,)
+            if change.old_rowid in moved.get(table.name, ()):
+                (change.old_rowid,) = moved[table.name][change.old_rowid]
+            if change.new_rowid in moved.get(table.name, ()):
+                (change.new_rowid,) = moved[table.name][change.new_rowid]
             if table.alias is not None:
                 at = table.alias.place
                 change.old = change.old and (*change.old[:at], change.old_rowid, *change.old[at + 1 :])
@@ -227,7 +231,7 @@ class StatementRun:
             start = width
             for number in self.plan.outer:
                 self.lock(number, row[start : (start := start + len(self.plan.targets[number].table.identity))])
-        self.rows = [row[:width] for row in self.rows]
+        self.rows = collected(row[:width] for row in self.rows)
 
     def _guard(self, number: int, identity: Values) -> tuple[RowChange | None, messages.Keys]:
         """Return the entry of the log and the keys for a row; none for the empty side of an outer join."""
@@ -256,8 +260,10 @@ class StatementRun:
         elif (number, identity) not in self._locked:
             entry, keys = self._guard(number, identity)
             if entry is not None:
-                self._locked[number, identity] = entry
-                merge(self.guards.setdefault(self.plan.targets[number].patience, {}), keys)
+                if len(self._locked) >= PART_KEY_COUNT:  # to lock a row twice only takes longer
+                    self._locked.clear()
+                self._locked[number, identity] = None
+                self.guards.setdefault(self.plan.targets[number].patience, KeyParts()).add(keys)
                 if self.plan.targets[number].row_mode:  # otherwise others may change the row, except for its keys
                     self.changes.add(entry)
         return True
@@ -272,14 +278,15 @@ class StatementRun:
 
     # -- rows that are in the way --------
 
-    def obstacles(self) -> messages.Keys:
+    def obstacles(self) -> KeyParts:
         """Return the keys of the rows that the latest run has failed or skipped for. Another one may be removing them.
 
-        It needs the state before the statement.
+        The rows that it could not update, because of a duplicate, have the mode WRITE. It needs the state before the
+        statement.
         """
-        space, self.refused_rows = self._space, {}
+        space = self._space
+        keys = KeyParts()
         found: Iterable[RowChange] = ()
-        proposed: messages.Keys = {}
         schema = space.planner.schema
         if self.error and is_about_foreign_key(self.error):
             found = self._children()
@@ -297,16 +304,15 @@ class StatementRun:
             for one in probe.changes if self.error else ():
                 if one.old and one.new:
                     row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old)
-                    self.refused_rows |= {one.table: messages.SHARE, row: messages.WRITE}
+                    keys.add({one.table: messages.SHARE, row: messages.WRITE})
             # Or it may be inserting the row that ON CONFLICT would find before the duplicate.
             if self.error and self.plan.is_lenient:
-                inserts = [one for one in probe.changes if one.old is None]
-                proposed, _ = space.planner.keys.of_changes(space.engine, inserts, with_references=False)
-        keys = dict(self.refused_rows)
-        merge(keys, dict.fromkeys(proposed, messages.PASS))
+                for insert in (one for one in probe.changes if one.old is None):
+                    proposed, _ = space.planner.keys.of_changes(space.engine, [insert], with_references=False)
+                    keys.add(dict.fromkeys(proposed, messages.PASS))
         for one in found:
             row = key_of_row(schema.table(space.engine, one.table), one.old_rowid, one.old or ())
-            merge(keys, {one.table: messages.PASS, row: messages.PASS})
+            keys.add({one.table: messages.PASS, row: messages.PASS})
         return keys
 
     def name_foreign_key(self) -> None:

@@ -68,8 +68,11 @@ class _Chunk(NamedTuple):
     extent: Extent
 
 
-class SpooledList(Generic[T]):
+class SpooledList(Generic[T]):  # noqa: PLW1641  (as a list, it has no hash)
     """See the module. An item must not be changed once it is added."""
+
+    # The chunk that `__getitem__` has read last.
+    _loaded: tuple[Extent, list[T]] | None = None
 
     def __init__(self, decoder: msgspec.msgpack.Decoder[list[T]]) -> None:
         self._decoder = decoder
@@ -87,6 +90,18 @@ class SpooledList(Generic[T]):
 
     def __iter__(self) -> Iterator[T]:
         return self.between(0) if self._chunks else iter(self._tail)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, SpooledList) and len(self) == len(other) and all(map(eq, self, other))
+
+    def __getitem__(self, position: int) -> T:
+        """It is fast for a position beside the previous one."""
+        if position >= self._stored_count:
+            return self._tail[position - self._stored_count]
+        chunk = self._chunks[bisect_right(self._chunks, position, key=attrgetter("start")) - 1]
+        if self._loaded is None or self._loaded[0] != chunk.extent:
+            self._loaded = (chunk.extent, self._load(chunk))
+        return self._loaded[1][position - chunk.start]
 
     def between(self, start: int, end: int | None = None) -> Iterator[T]:
         """Return the items of a span."""
@@ -145,7 +160,7 @@ class SpooledList(Generic[T]):
         del self._tail[length - self._stored_count :]
 
 
-class RowLog(SpooledList[RowChange]):  # noqa: PLW1641  (as a list, it has no hash)
+class RowLog(SpooledList[RowChange]):
     """The changes of a statement or of a transaction."""
 
     def __init__(self, changes: Iterable[RowChange] = ()) -> None:
@@ -154,9 +169,6 @@ class RowLog(SpooledList[RowChange]):  # noqa: PLW1641  (as a list, it has no ha
         self.tables: dict[str, int] = {}
         for change in changes:
             self.add(change)
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, RowLog) and len(self) == len(other) and all(map(eq, self, other))
 
     def add(self, change: RowChange) -> None:
         """Add an entry."""

@@ -19,6 +19,7 @@ from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import add_referenced
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.temporary_tables import BEGINNING
 from quorate.sql.concurrent.visits import Visit
 from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
@@ -89,7 +90,7 @@ class RowTransaction:
     # What SET has said: a name, a value or None for the default, and whether it is local.
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
     # Those of deferred triggers; see `sql/typed/routines/firing.py`.
-    trigger_events: list[Any] = field(default_factory=list)
+    trigger_events: TaggedRows[Any] = field(default_factory=TaggedRows)
     # Why it accepts nothing but a rollback.
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
@@ -462,11 +463,8 @@ class RowTransaction:
         if has_image and self.writes_pages and number >= 0:  # that savepoint was set while it still had a log
             space.move(space.head)
         self.uses.cut(savepoint.use_count)
-        del (
-            self.steps[savepoint.step_count :],
-            self.settings[savepoint.setting_count :],
-            self.trigger_events[savepoint.event_count :],
-        )
+        self.trigger_events.cut(savepoint.event_count)
+        del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
         if savepoint.orphans is not None:
             rows, count = savepoint.orphans
             self.orphans.rows = rows[:count]

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import apsw
@@ -10,11 +10,40 @@ import apsw
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.runs import find_foreign_key
+from quorate.sql.concurrent.spooled_rows import CollectedRows, collected, joined
 from quorate.sql.concurrent.temporary_tables import writes_only_temporary
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement, words_of
+
+
+def run_as_is(engine: apsw.Connection, text: str, items: Sequence[Any], *, counts: bool = False) -> Outcome:
+    """Run a text for some items, and read all its rows."""
+    rows: CollectedRows = []
+    count = 0
+    columns: list[Any] = [()]
+
+    def learn(cursor: apsw.Cursor, *_: object) -> bool:
+        columns[0] = cursor.get_description()
+        return True
+
+    cursor = engine.cursor()
+    cursor.exec_trace = learn
+    for parameters in items:
+        if (first := next(cursor.execute(text, parameters), None)) is not None:
+            learn(cursor)
+            rows = joined(rows, collected(chain([first], cursor)))
+        count += engine.changes()
+    return Outcome(rows, columns[0], count if counts else -1)
+
+
+def run_unlogged(engine: apsw.Connection, statement: Statement, text: str, items: Sequence[Any]) -> Outcome:
+    """Like `run_as_is`, with the steps of a statement."""
+    if statement.steps is None:
+        return run_as_is(engine, text, items, counts=statement.changes_rows)
+    done = (statement.steps(text, parameters) for parameters in items)
+    return _together([Outcome(rows, (), count) for rows, count in done])
 
 
 def _together(done: list[Outcome]) -> Outcome:

@@ -5,20 +5,21 @@ meanwhile. At the other levels the snapshot stays, and a changed row fails the t
 """
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 
 import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
-from quorate.sql.concurrent import following, large_runs
+from quorate.sql.concurrent import following
 from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.defaults import check_defaults, defaults_of
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.key_uses import KeyUses, as_groups
-from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, lock_newcomers, maybe_carry_over
+from quorate.sql.concurrent.key_uses import KeyParts, KeyUses, as_groups
+from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, is_large, lock_newcomers, maybe_carry_over
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
@@ -73,7 +74,9 @@ class LockingStatement:
         # The answers which say that a snapshot that has to stay is stale.
         self._doubts: list[messages.LockAnswer] = []
         # The rows that it would have skipped for, under a lenient plan.
-        self._obstacles: messages.Keys | None = None
+        self._obstacles: KeyParts | None = None
+        # The rows that the latest run has failed for.
+        self._refusals: Iterable[messages.Keys] = ()
 
     def execute(self) -> StatementRun:
         """Return the run that counts. After an error, the statement has changed and locked nothing."""
@@ -158,7 +161,7 @@ class LockingStatement:
         began = self._clock.now()
         run.start(guesses_ids=all(self._locks.held.get(table.name) != messages.WRITE for table in run.ids))
         run.took_s = (self._clock.now() - began) / 1e9
-        has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles
+        has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles or KeyParts()
         if run.error is not None:
             run.undo()
             if space.temporary.are_lost:
@@ -167,11 +170,11 @@ class LockingStatement:
             space.move(space.head)
             run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
-                obstacles = run.obstacles()
-        if len(run.changes) + len(obstacles or ()) >= large_runs.ROW_COUNT_MIN:
-            uses = self._maybe_lock_large(run, obstacles or {})
+                obstacles = self._refusals = run.obstacles()
+        if is_large(run, obstacles):
+            uses = self._maybe_lock_large(run, obstacles)
         else:
-            uses = self._maybe_lock_small(run, obstacles or {})
+            uses = self._maybe_lock_small(run, obstacles)
         if uses is None:
             return None
         for supply in run.ids.values():
@@ -196,8 +199,8 @@ class LockingStatement:
         run.keep()
         if run.guards or (run.conflicts and any(one.is_lock for one in entries)):
             self._locks.has_guards = True
-        for keys in run.guards.values():
-            self._kept |= keys
+        for keys in chain(*run.guards.values()):
+            self._kept |= {key: mode for key, mode in keys.items() if key in self._locks.held}
         return run
 
     # -- large runs --------
@@ -209,31 +212,36 @@ class LockingStatement:
             return following.keys_of_follower(row_count)
         return {}
 
-    def _maybe_lock_large(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
+    def _maybe_lock_large(self, run: StatementRun, obstacles: KeyParts) -> KeyUses | None:
         """Like `_maybe_lock_small`. See `large_runs.py`."""
         large = LargeRunLocks(self._tx, run, self._kept)
         large.lock(self._following(run))
         has_right_ids = large.maybe_get_ids()
         if not self._is_fresh and not run.is_decided_by_keys and not self._maybe_get(run, messages.LockRequest()):
             return None
-        impatient = {patience: keys for patience, keys in run.guards.items() if patience is not _WAIT}
-        if not has_right_ids or not self._maybe_lock(run, impatient):
+        if not has_right_ids or not self._maybe_lock_impatient(run):
             return None
         whole = dict.fromkeys(run.plan.locked_tables, messages.WRITE)
-        large.lock(run.guards.get(_WAIT, {}) | whole)
+        for keys in chain(run.guards.get(_WAIT, ()), [whole]):
+            large.lock(keys)
         large.lock_changes()
-        large.lock(obstacles)
-        for keys in (whole, *run.guards.values()):
+        for keys in obstacles:
+            large.lock(keys)
+        for keys in chain([whole], *run.guards.values()):
             large.uses.add(as_groups(keys), {})
         if not self._may_move:
-            self._passed |= {key: mode for key, mode in obstacles.items() if mode == messages.PASS}
+            changed = large.answer.changed or {}
+            for keys in obstacles:
+                self._passed |= {key: mode for key, mode in keys.items() if mode == messages.PASS and key in changed}
             return large.uses if self._stays_valid(run, large.answer) else None
         if large.validity is RunValidity.UNCHANGED:
             return large.uses
         snapshot = self._space.head
         # The log does not show what has become of the rows that a run has skipped or failed for. A second run began
         # after the wait for those rows, so its outcome is right for its own snapshot.
-        may_count = large.validity is RunValidity.UNKNOWN and (self._overtaken_count or not (obstacles or run.error))
+        may_count = large.validity is RunValidity.UNKNOWN and (
+            self._overtaken_count or not (obstacles.latest or run.error)
+        )
         if may_count and (run.error is not None or maybe_carry_over(self._space, run)):
             return large.uses
         run.undo()
@@ -245,9 +253,14 @@ class LockingStatement:
             lock_newcomers(self._tx, run, snapshot)
         return None
 
+    def _maybe_lock_impatient(self, run: StatementRun) -> bool:
+        """Get the keys of NOWAIT and SKIP LOCKED. They are not packed yet, because the next run may want others."""
+        impatient = {patience: parts for patience, parts in run.guards.items() if patience is not _WAIT}
+        return all(self._maybe_lock(run, {patience: keys}) for patience, parts in impatient.items() for keys in parts)
+
     # -- locks --------
 
-    def _maybe_lock_small(self, run: StatementRun, obstacles: messages.Keys) -> KeyUses | None:
+    def _maybe_lock_small(self, run: StatementRun, obstacles: KeyParts) -> KeyUses | None:
         """Get the locks and ids of a run. Return None if the statement has to run again."""
         written, deferred = self._space.keys_of(run.changes, dict(run.conflicts))
         if len(written) > messages.HELD_COUNT_MAX // 10:  # a row with a range has dozens of keys
@@ -255,19 +268,19 @@ class LockingStatement:
         for table in run.plan.locked_tables:
             written[table] = messages.WRITE
         if run.guards:
-            wanted = {patience: dict(keys) for patience, keys in sorted(run.guards.items(), reverse=True)}
+            wanted = {patience: dict(keys.latest) for patience, keys in sorted(run.guards.items(), reverse=True)}
             merge(wanted.setdefault(_WAIT, {}), written)
         else:
             wanted = {_WAIT: written.copy()}
         follow = self._following(run)
-        if obstacles or follow:
-            merge(wanted[_WAIT], obstacles | follow)
+        if obstacles.latest or follow:
+            merge(wanted[_WAIT], obstacles.latest | follow)
         self._release_unwanted(wanted)
         if not self._maybe_lock(run, wanted):
             return None
         self._kept |= written | follow
         for keys in run.guards.values():
-            merge(written, {key: mode for key, mode in keys.items() if "\0" in key})
+            merge(written, {key: mode for key, mode in keys.latest.items() if "\0" in key})
         uses = KeyUses()
         uses.add(written, deferred)
         return uses
@@ -405,7 +418,8 @@ class LockingStatement:
         """Fail if another transaction has written a row that this run has found, even with the same values."""
         engine, schema = self._space.engine, self._space.planner.schema
         rows = (key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old)
-        found = {key for key in rows if key in changed} | run.refused_rows.keys()
+        refused = (key for keys in self._refusals for key, mode in keys.items() if mode > messages.PASS)
+        found = {key for key in chain(rows, refused) if key in changed}
         for key, mode in changed.items():
             is_found = key in found or messages.REFERENCES + "\0" in key or (key in self._passed and run.error is None)
             if mode == messages.WRITE and is_found:

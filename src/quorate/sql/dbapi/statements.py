@@ -38,8 +38,8 @@ class Steps(Protocol):
     # Whether it writes a part of a larger statement, which checks the foreign keys at its own end.
     postpones_keys: bool
 
-    def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
-        """Run the text and what belongs to it. Return the result, and the number of changed rows."""
+    def __call__(self, text: str, parameters: Any, /) -> tuple[Any, int]:
+        """Run the text and what belongs to it. Return the `CollectedRows`, and the number of changed rows."""
 
 
 class Statement:

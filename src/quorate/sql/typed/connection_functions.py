@@ -260,6 +260,7 @@ class ConnectionFunctions:
     def end_transaction(self) -> None:
         """See `Companion`."""
         self.copied_rows.close()
+        self.routines.end_transaction()
         self._transaction_start = None
         self._start_times_ns.clear()
         self._effects.clear()

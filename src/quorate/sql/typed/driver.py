@@ -20,6 +20,7 @@ from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.known_listings import keep_listing, known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.spooled_rows import SpooledRows, collected
 from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.databases.errors import not_serializable
@@ -398,19 +399,16 @@ class TypedDriver:
         """Insert the rows that violate no exclusion constraint. A batch with a violation is tried again in halves."""
         assert prepared.source is not None, "the statement was split"
         self._connection._before_driven(is_write=True, is_rows=True)
-        rows, count, given = list[Any](), 0, {at: items[0][at] for at in prepared.order if at < len(items[0])}
+        rows, count, given = SpooledRows(), 0, {at: items[0][at] for at in prepared.order if at < len(items[0])}
         with self._as_one(self.driver.level):
-            new = [
-                given | dict(enumerate(row, len(items[0])))
-                for row in self._run_prepared(schema, prepared.source, items).rows
-            ]
-            batches = [new] if new else []
-            while batches:
-                batch = batches.pop()
+            found = collected(self._run_prepared(schema, prepared.source, items).rows)
+            new = (given | dict(enumerate(row, len(items[0]))) for row in found)
+            batches: list[list[Any]] = []
+            while batch := batches.pop() if batches else list(islice(new, _ITEM_COUNT)):
                 try:
                     with self._as_one():
                         outcome = self._run_prepared(schema, prepared, batch)
-                    rows += outcome.rows
+                    rows.add_all(outcome.rows)
                     count += outcome.changed_count
                 except (apsw.ConstraintError, sqlite3.IntegrityError) as error:
                     if getattr(self.translated(error), "constraint_name", None) not in prepared.skipped:

@@ -4,13 +4,12 @@ SQLite's own foreign keys are off meanwhile. Each removed key joins a queue, and
 in turn. Unlike SQLite's recursion, which ends after 1,000 levels, the queue allows a chain of any length.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias
 
 import apsw
 
+from quorate.sql.concurrent.spooled_rows import CallQueue, TaggedRows
 from quorate.sql.databases.errors import broken_foreign_key
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import typed_column
@@ -63,7 +62,7 @@ class KeyLink:
         return f"UPDATE OR ABORT {quoted(self.key.child)} SET {assignment} WHERE {self._has_old_values(names)}"
 
 
-RemovedKeys: TypeAlias = deque[Callable[[], None]]
+RemovedKeys: TypeAlias = CallQueue
 """What follows the last row of a statement: the action for each removed key, and the triggers that wait for those."""
 
 
@@ -123,16 +122,18 @@ class ActionQueue:
     def __init__(self, engine: apsw.Connection, links: SchemaLinks) -> None:
         self._engine = engine
         self._links = links
-        # The values that a child may have without a parent, as an ordered set.
-        self._in_doubt: dict[tuple[KeyLink, Values], None] = {}
+        # The values that a child may have without a parent.
+        self._in_doubt: TaggedRows[KeyLink] = TaggedRows()
 
     def note(self, update: apsw.PreUpdate, removed: RemovedKeys) -> None:
         """Handle a row that is about to change, and add to the removed keys of its statement."""
         links = self._links.of_table(update.table_name)
         if links.references or links.referrers:
             rows = (update.old, update.new)
-            removed.extend(partial(self.act, *key) for key in links.removed_keys(*rows))
-            self._in_doubt.update(dict.fromkeys(links.added_references(*rows)))
+            for link, old, new in links.removed_keys(*rows):
+                removed.add(self.act, link, old, new)
+            for link, values in links.added_references(*rows):
+                self._in_doubt.add(link, values)
 
     def act(self, link: KeyLink, old: Values, new: Values | None) -> None:
         """Run the action for a removed key. `note` must see the rows that it changes."""
@@ -152,10 +153,10 @@ class ActionQueue:
             execute(link.set_default, old)
         # A default may be the removed value itself, and a trigger may have made an action skip a row.
         if action in ("no action", "set default") or self._links.of_table(link.key.child).has_triggers:
-            self._in_doubt[link, old] = None
+            self._in_doubt.add(link, old)
 
     def broken_keys(self) -> Iterator[ForeignKey]:
         """Yield the keys for which the statement and its actions have left a child without a parent."""
-        for link, values in self._in_doubt:
+        for link, values, _ in map(self._in_doubt.at, range(len(self._in_doubt))):
             if self._engine.execute(link.has_orphan, values).get:
                 yield link.key

@@ -6,7 +6,8 @@ from typing import Any, Final
 import apsw
 
 from quorate.common.sql_errors import IntegrityError
-from quorate.sqlcore import Values, with_code
+from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, SpooledRows
+from quorate.sqlcore import with_code
 from quorate.sqlvalues import sql_error
 
 IS_UNTOUCHED: Final = "quorate_is_untouched"
@@ -18,7 +19,7 @@ NOTE_MATCH: Final = "quorate_note_match"
 NOTE_ROW: Final = "quorate_note_row"
 """Takes the name of a list of rows, the number of its next row, and the values of that row."""
 NOTED_NUMBERS: Final = "quorate_noted_numbers"
-"""Takes the name of a list, and returns the numbers of its rows as JSON."""
+"""Takes the name of a list, and returns a JSON array whose keys are the numbers of its rows."""
 NOTED_VALUE: Final = "quorate_noted_value"
 """Takes the name of a list, the number of a row and a place in that row."""
 REPORT: Final = "quorate_report"
@@ -42,9 +43,10 @@ class RowNotes:
 
     def __init__(self, engine: apsw.Connection) -> None:
         # The rowid of each row that the statement itself has written → the one that it had before.
-        self.written: dict[int, int] = {}
-        self.matches: dict[int, Values] = {}
-        self.lists: dict[str, list[Values]] = {}
+        self.written = RowsByNumber()
+        self.matches = RowsByNumber()
+        self.last_match: int | None = None
+        self.lists: dict[str, CollectedRows] = {}
         self.on_report: Callable[..., None] | None = None
         functions: dict[str, Any] = {
             IS_UNTOUCHED: self._is_untouched,
@@ -52,7 +54,7 @@ class RowNotes:
             NOTE_MATCH: self._note_match,
             REPORT: self._report,
             NOTE_ROW: self._note_row,
-            NOTED_NUMBERS: lambda name: str(list(range(len(self.lists.get(name, ()))))),
+            NOTED_NUMBERS: lambda name: f"[{','.join('0' * len(self.lists.get(name, ())))}]",
             NOTED_VALUE: lambda name, number, place: self.lists[name][number][place],
         }
         for name, function in functions.items():
@@ -61,12 +63,13 @@ class RowNotes:
     def note_written(self, update: apsw.PreUpdate) -> None:
         """Handle a row that is about to change."""
         if update.depth == 0:
-            self.written[update.rowid_new] = update.rowid
+            self.written[update.rowid_new] = (update.rowid,)
 
     def clear(self) -> None:
         """Forget all rows."""
-        self.written = {}
-        self.matches = {}
+        self.written = RowsByNumber()
+        self.matches = RowsByNumber()
+        self.last_match = None
         self.lists = {}
         self.on_report = None
 
@@ -76,9 +79,10 @@ class RowNotes:
         return True
 
     def _note_row(self, name: str, number: int, *values: Any) -> None:
-        rows = self.lists.setdefault(name, [])
+        rows = self.lists.setdefault(name, SpooledRows())
+        assert isinstance(rows, SpooledRows), "only this function fills the list"
         if number == len(rows):  # SQLite may run the query that calls this a second time
-            rows.append(values)
+            rows.add_all([values])
 
     def _report(self, *values: Any) -> None:
         if self.on_report is not None:
@@ -86,4 +90,5 @@ class RowNotes:
 
     def _note_match(self, rowid: int, *values: Any) -> bool:
         self.matches[rowid] = values  # of several matches, SQLite's UPDATE also takes the last
+        self.last_match = rowid
         return True

@@ -15,6 +15,8 @@ from typing import Any, Final
 import apsw
 
 from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.changes import StepPlan
@@ -50,15 +52,15 @@ class SteppedWrite:
         statement.steps = self
         return statement
 
-    def __call__(self, text: str, parameters: Any, /) -> tuple[list[Any], int]:
+    def __call__(self, text: str, parameters: Any, /) -> tuple[CollectedRows, int]:
         """See `Steps`. After an error, nothing has changed."""
-        inverse: list[RowChange] = []
+        inverse = RowLog()
         self._notes.clear()  # the driver may have tried the text alone, to find the rows that are in its way
         stand_ins = StandIns(self._engine, self._notes, self._plan.effects)
         self._space.run("SAVEPOINT steps")
         try:
             with stand_ins.installed(), self._collecting(inverse), self._acting_late(stand_ins):
-                rows = self._engine.execute(text, parameters).fetchall()
+                rows = collected(self._engine.execute(text, parameters))
                 count = self._engine.changes()
             if rows and self._plan.returning:
                 with self._taken_back(inverse):
@@ -128,7 +130,7 @@ class SteppedWrite:
     # -- RETURNING --------
 
     @contextmanager
-    def _collecting(self, inverse: list[RowChange]) -> Iterator[None]:
+    def _collecting(self, inverse: RowLog) -> Iterator[None]:
         """Add the opposite of each change that RETURNING must not see to a list."""
 
         def note(update: apsw.PreUpdate) -> None:
@@ -137,7 +139,7 @@ class SteppedWrite:
                 if update.database_name != "main":
                     what = "a subquery in RETURNING that reads a changed temporary table"
                     raise unsupported(what, "run it as a statement of its own")
-                inverse.append(RowChange(name, update.rowid_new, update.new, update.rowid, update.old))
+                inverse.add(RowChange(name, update.rowid_new, update.new, update.rowid, update.old))
 
         if self._plan.effects.stale_in_returning:
             with self._watching(note):
@@ -146,7 +148,7 @@ class SteppedWrite:
             yield
 
     @contextmanager
-    def _taken_back(self, inverse: list[RowChange]) -> Iterator[None]:
+    def _taken_back(self, inverse: RowLog) -> Iterator[None]:
         """Show the rows as they were before the statement. The log of the transaction does not notice."""
         if not inverse:
             yield
@@ -163,12 +165,12 @@ class SteppedWrite:
         finally:
             self._roll_back_to("taken_back")
 
-    def _returned(self, rows: list[Any]) -> list[Any]:
+    def _returned(self, rows: CollectedRows) -> CollectedRows:
         notes = self._notes
         if self._plan.has_matches:
-            rows = [row + notes.matches[notes.written[row[0]]] for row in rows]
+            rows = collected(row + notes.matches[notes.written[row[0]][0]] for row in rows)
         notes.lists[RESULT] = rows
         pieces = self._plan.returning.split(MARK)
         parameters = [self._values[int(number)] for number in pieces[1::2]]
         query = "?".join(pieces[::2])
-        return self._engine.execute(*inlined(query, parameters)).fetchall()
+        return collected(self._engine.execute(*inlined(query, parameters)))

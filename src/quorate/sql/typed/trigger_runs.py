@@ -5,13 +5,13 @@ start of each trigger and of each statement in it. It reports no end. A statemen
 or when a trigger starts that it cannot have fired.
 """
 
-from collections import deque
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 import apsw
 
+from quorate.sql.concurrent.spooled_rows import RowsByNumber
 from quorate.sql.typed.referential_actions import ActionQueue, RemovedKeys
 from quorate.sql.typed.row_notes import affected_twice
 from quorate.sql.typed.trigger_bodies import TriggerBody, TriggerStatement, single_spaced
@@ -28,8 +28,8 @@ class _TriggerRun:
     statement: TriggerStatement | None = None
     # SQLite's depth of the statement's own changes, once there is one.
     depth: int | None = None
-    rowids: set[int] = field(default_factory=set)
-    removed: RemovedKeys = field(default_factory=deque)
+    rowids: RowsByNumber = field(default_factory=RowsByNumber)
+    removed: RemovedKeys = field(default_factory=RemovedKeys)
 
     def writes(self, table: str) -> bool:
         return self.statement is not None and self.statement.table == table
@@ -47,14 +47,15 @@ class TriggerRuns:
         self.is_acting = False
         self._bodies = {single_spaced(f"TRIGGER {one.name}"): one for one in stand_ins.bodies.values()}
         self._stand_ins = stand_ins
-        # The waiting triggers of the latest row of each table, with their values; and those that are running.
-        self._fired: dict[str, dict[str, Values]] = {}
+        # The rows of each table are counted. Table → waiting trigger → its values, by the number of their row.
+        self._row_counts: Counter[str] = Counter()
+        self._fired: defaultdict[str, dict[str, RowsByNumber]] = defaultdict(dict)
         self._running: set[str] = set()
         self._upserted = upserted
         self._queue = queue
         # The innermost is the last.
         self._runs: list[_TriggerRun] = []
-        self._removed: RemovedKeys = deque()
+        self._removed = RemovedKeys()
         # SQLite ignores an error in its trace and its hook, so the first one waits here.
         self._failure: BaseException | None = None
 
@@ -94,15 +95,16 @@ class TriggerRuns:
         if self._queue is not None:
             self._queue.note(update, removed)
         if (table := folded(update.table_name)) in self._stand_ins.waiting_tables:
-            self._fired[table] = {}
-            removed.append(partial(self._fire, self._fired[table]))
+            self._row_counts[table] += 1
+            removed.add(self._fire, table, (self._row_counts[table],))
 
     def on_report(self, kind: str, table: str, *values: Any) -> None:
         """Handle the call of a temporary trigger."""
         if kind == CONFLICT:
             self._on_conflict(table, *values)
         elif values[0] not in self._running:  # SQLite's triggers do not fire themselves
-            self._fired[table][values[0]] = values[1:]
+            waiting = self._fired[table].setdefault(values[0], RowsByNumber())
+            waiting[self._row_counts[table]] = values[1:]
 
     def _on_conflict(self, table: str, text: str, rowid: int) -> None:
         """A probe fires for each insert into its table. That belongs to the innermost statement which inserts there."""
@@ -111,7 +113,9 @@ class TriggerRuns:
         if run and run.statement and run.statement.text == text and rowid in run.rowids:
             raise affected_twice()
 
-    def _fire(self, fired: dict[str, Values]) -> None:
+    def _fire(self, table: str, row: Values) -> None:
+        (number,) = row
+        fired = {name: waiting[number] for name, waiting in self._fired[table].items() if number in waiting}
         for name in sorted(fired):
             self._running.add(name)
             self._stand_ins.fire(name, fired[name])
@@ -133,7 +137,7 @@ class TriggerRuns:
         if statement.has_typed_rules and statement.upserts_several_rows and statement.table in self._upserted:
             if update.op == "UPDATE" and update.rowid in run.rowids:
                 self._failure = self._failure or affected_twice()
-            run.rowids.add(update.rowid_new)
+            run.rowids[update.rowid_new] = ()
 
     def check(self) -> None:
         """Raise the error of a statement in a trigger."""
@@ -160,7 +164,7 @@ class TriggerRuns:
         try:
             while removed:
                 self.check()
-                removed.popleft()()
+                removed.run_next()
                 self._end_runs(0)
         finally:
             self._runs, self._removed, self.is_acting = outer

@@ -1,20 +1,23 @@
 """Shows the variables of a routine to the compiler, as the columns of an outermost scope."""
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from quorate.sql.concurrent.spooled_rows import FEW_COUNT, SpooledRows
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, coerced
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.fragments import Fragment, rewritten
+from quorate.sql.typed.routines.state import TRANSITION_PART
 from quorate.sql.typed.routines.variables import Cell, TransitionTable, Variables, value_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
+from quorate.sqlcore import Values, folded
 from quorate.sqlvalues import FLOAT8, UNKNOWN, sql_error
 
 # Unlike ROW(...), whole rows take two NULLs for equal.
@@ -77,16 +80,19 @@ def add_variables(bindings: Bindings, scope: Scope, marks: Iterator[str]) -> Non
         source.is_null = row.is_null
         scope.add(source)
     for table in bindings.tables:
-        columns = [_from_json(one, f"(value ->> {place})") for place, one in enumerate(table.columns)]
-        query = Rows(columns, after=f" FROM json_each({next(marks)})").text()
+        columns = [_from_json(one, f"(entry.value ->> {place})") for place, one in enumerate(table.columns)]
+        origin = f" FROM json_each({next(marks)}) AS part, json_each({TRANSITION_PART}(part.value)) AS entry"
+        query = Rows(columns, after=origin).text()
         # SQLite can give the materialized rows an index for a join.
         scope.common[table.name] = (f"(WITH changed AS MATERIALIZED ({query}) SELECT * FROM changed)", columns)
 
 
-def transition_table(columns: Iterable[TypedColumn], rows: Sequence[Sequence[Any]]) -> TransitionTable:
-    """Encode some rows. Floats become text, because SQLite does not read all of them back exactly."""
-    plain = [[repr(one) if isinstance(one, float) else one for one in row] for row in rows]
-    return TransitionTable(tuple(columns), json.dumps(plain, default=bytes.hex, ensure_ascii=False))
+def transition_table(columns: Iterable[TypedColumn], rows: Iterator[Values], parts: SpooledRows) -> TransitionTable:
+    """Add some rows to the parts. Floats become text, because SQLite does not read all of them back exactly."""
+    start = len(parts)
+    while plain := [[repr(one) if isinstance(one, float) else one for one in row] for row in islice(rows, FEW_COUNT)]:
+        parts.add_all([(json.dumps(plain, default=bytes.hex, ensure_ascii=False),)])
+    return TransitionTable(tuple(columns), json.dumps(list(range(start, len(parts)))))
 
 
 def _from_json(column: TypedColumn, sql: str) -> Value:

@@ -2,9 +2,11 @@
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.bindings import bind
 from quorate.sql.typed.routines.fragments import TRIGGER_ARGUMENTS, Fragment, expression
@@ -27,6 +29,19 @@ class TriggerEvent(NamedTuple):
     verb: str
     old: Values | None = None
     new: Values | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class EventKind:
+    """What the events of many rows have in common."""
+
+    trigger: TriggerDefinition
+    table: Relation = field(hash=False)
+    verb: str
+
+    def event(self, old: Values | None = None, new: Values | None = None) -> TriggerEvent:
+        """Return that of a row, or of the statement."""
+        return TriggerEvent(self.trigger, self.table, self.verb, old, new)
 
 
 @lru_cache(1024)
@@ -129,17 +144,20 @@ def fire(services: Services, event: TriggerEvent, tables: Mapping[str, Transitio
     return tuple(map(services.converted, result.cells.values(), columns))
 
 
-def pending_events(history: list[Any], start: int = 0) -> dict[int, TriggerEvent]:
-    """Return the deferred events that have not fired, by their places in `RowTransaction.trigger_events`.
+def pending_kinds(history: TaggedRows[EventKind], start: int = 0) -> dict[EventKind, int]:
+    """Return the kinds of deferred events that have not fired, each with the place of the first such event.
 
-    That list only grows, so that a savepoint is its length. When an event fires, its place is added to the list.
+    `RowTransaction.trigger_events` only grows, so that a savepoint is its length. The events of a kind fire together.
+    Then an entry without rows is added, which says that none of the earlier ones is pending.
     """
-    fired = {one for one in history[start:] if isinstance(one, int)}
-    return {
-        place: one
-        for place, one in enumerate(history[start:], start)
-        if isinstance(one, TriggerEvent) and place not in fired
-    }
+    pending: dict[EventKind, int] = {}
+    for place in range(start, len(history)):
+        kind, old, new = history.at(place)
+        if old is None and new is None:
+            pending.pop(kind, None)
+        else:
+            pending.setdefault(kind, place)
+    return pending
 
 
 def is_deferred(services: Services, trigger: TriggerDefinition) -> bool:

@@ -9,6 +9,7 @@ import apsw
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.side_views import side_view
+from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
@@ -22,7 +23,7 @@ _FOREIGN_KEYS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 
 def run_query(
     services: Services, marked: str, values: Sequence[Any], *, reads_tables: bool = True, has_effects: bool = False
-) -> list[Any]:
+) -> CollectedRows:
     """Run a compiled query. Unless it reads tables, it needs no request."""
     pieces = marked.split(MARK)
     text, parameters = inlined("?".join(pieces[::2]), [values[int(number)] for number in pieces[1::2]])
@@ -31,7 +32,7 @@ def run_query(
     statement.reads_content = reads_tables
     # A query with effects is read to its end at once, which the stored functions in it need.
     statement.has_effects = has_effects or kind_of(statement) is StatementKind.QUERY
-    return list(services.site._run_together(statement, [parameters]).rows)
+    return collected(services.site._run_together(statement, [parameters]).rows)
 
 
 def transaction_of(services: Services) -> RowTransaction:
@@ -128,7 +129,7 @@ class RowSteps:
                 engine.config(_FOREIGN_KEYS, 1)
             engine.preupdate_hook(None, id=RowSteps)
             self._state.open_guards = set()
-        conflict = next(iter(self._notes.matches), None)
+        conflict = self._notes.last_match
         return [WrittenRow(next(iter(own), None), others, conflict, self._space.deferrals.take_due())], len(own)
 
 

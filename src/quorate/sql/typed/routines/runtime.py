@@ -10,7 +10,7 @@ from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.routines.compiling import RoutinePlan
-from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_events
+from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_kinds
 from quorate.sql.typed.routines.interpreter import Interpreter
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.row_writes import run_query, transaction_of
@@ -108,14 +108,17 @@ class RoutineRuntime:
         done_count = 0
         with services.as_statement():
             while done_count < len(history):  # a trigger may add events
-                pending = pending_events(history, done_count)
+                pending = pending_kinds(history, done_count)
                 done_count = len(history)
-                due = {at: one for at, one in pending.items() if is_commit or not is_deferred(services, one.trigger)}
-                history += due
-                for event in due.values():
-                    existing = services.catalog().routines.on_table(event.table.name)
-                    if any(one.key == event.trigger.key for one in existing):
-                        fire(services, event)
+                due = {one: at for one, at in pending.items() if is_commit or not is_deferred(services, one.trigger)}
+                for kind in due:
+                    history.add(kind)
+                for place in range(min(due.values(), default=done_count), done_count):
+                    kind, old, new = history.at(place)
+                    if kind in due and due[kind] <= place:
+                        existing = services.catalog().routines.on_table(kind.table.name)
+                        if any(one.key == kind.trigger.key for one in existing):
+                            fire(services, kind.event(old, new))
 
     def fire_for_truncate(self, name: str, timing: str) -> None:
         """Fire the triggers of a locked table, whose name is folded."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 import apsw
 from msgspec import msgpack
 
+from quorate.sql.concurrent.spooled_rows import SpooledRows
 from quorate.sqlvalues import sql_error
 
 CALL: Final = "quorate_call"
@@ -18,6 +19,8 @@ GUARD: Final = "quorate_guard"
 """Takes the name of a guard, and whether its trigger fires for that event. It fails if the trigger would be skipped."""
 VIEW_GUARD: Final = "quorate_view_guard"
 """Fails for a write to a materialized view that the compiler has not seen, except that of a refresh."""
+TRANSITION_PART: Final = "quorate_transition_part"
+"""Takes a position in `RoutineState.transition_parts`, and returns that text."""
 DEPTH: Final = "pg_trigger_depth"
 
 _log = logging.getLogger("quorate.sql")
@@ -35,6 +38,8 @@ class RoutineState:
         self.open_guards: set[str] = set()
         # The last generated id of each table whose row is still in its BEFORE triggers.
         self.reserved_ids: dict[str, int] = {}
+        # Each row has some rows of a transition table as JSON. A commit may repeat the queries that have read them.
+        self.transition_parts = SpooledRows()
         self.is_refreshing = False
         self.call_depth = 0
         self.trigger_depth = 0
@@ -43,13 +48,19 @@ class RoutineState:
         functions: dict[str, Any] = {
             CALL: self._call,
             PACK: lambda *values: msgpack.encode(values),
+            TRANSITION_PART: lambda position: self.transition_parts[position][0],
             GUARD: self._guard,
             VIEW_GUARD: self._guard_view,
         }
         for name, function in functions.items():
-            flags = apsw.SQLITE_DIRECTONLY if name in (CALL, PACK) else apsw.SQLITE_INNOCUOUS
+            flags = apsw.SQLITE_DIRECTONLY if name in (CALL, PACK, TRANSITION_PART) else apsw.SQLITE_INNOCUOUS
             engine.create_scalar_function(name, function, flags=flags)
         engine.create_scalar_function(DEPTH, lambda *_: self.trigger_depth, 0, flags=apsw.SQLITE_INNOCUOUS)
+
+    def end_transaction(self) -> None:
+        """Forget its transition tables."""
+        if self.transition_parts:
+            self.transition_parts = SpooledRows()
 
     def report(self, notice: SimpleNamespace) -> None:
         """Pass on a message that is not an error."""

@@ -6,7 +6,7 @@ from itertools import count
 from msgspec.structs import replace
 
 from quorate.sql.typed.routines.checks import check_trigger
-from quorate.sql.typed.routines.firing import condition_of, pending_events
+from quorate.sql.typed.routines.firing import condition_of, pending_kinds
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, ROW_EVENTS, TriggerDefinition
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.routines.state import GUARD
@@ -178,7 +178,7 @@ def switch_triggers(editor: Editor, table: str, parser: DefinitionParser, switch
 
 def refuse_pending_events(editor: Editor, table: str) -> None:
     """Refuse to alter, empty or drop a table whose deferred triggers still need its rows."""
-    if any(folded(one.table.name) == folded(table) for one in pending_events(editor.tx.trigger_events).values()):
+    if any(folded(one.table.name) == folded(table) for one in pending_kinds(editor.tx.trigger_events)):
         text = f'cannot change "{table}" because it has pending trigger events; run SET CONSTRAINTS ALL IMMEDIATE first'
         raise sql_error("55006", text)
 

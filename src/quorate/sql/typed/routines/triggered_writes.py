@@ -7,20 +7,20 @@
 """
 
 import sqlite3
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
-from itertools import groupby, pairwise
+from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsByNumber, SpooledRows
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
-from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
+from quorate.sql.typed.routines.firing import EventKind, TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
 from quorate.sql.typed.routines.model import TriggerDefinition
 from quorate.sql.typed.routines.row_writes import (
     RowSteps,
@@ -54,14 +54,14 @@ def require_plain_rows(table: TableDefinition) -> None:
         raise unsupported(f'a trigger function that concerns "{table.name}", which has virtual columns or no rowid,')
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _Changed:
     """The rows of one table and verb. Later actions add to them, until a trigger has seen them."""
 
-    changes: list[RowChange] = field(default_factory=list)
+    changes: RowLog = field(default_factory=RowLog)
     has_begun: bool = False
-    # The events of its AFTER STATEMENT triggers. A later action replaces those that have not fired.
-    last_events: list[TriggerEvent] = field(default_factory=list)
+    # The number of statements and actions that have ended.
+    write_count: int = 0
     seen: tuple[TransitionTable, TransitionTable] | None = None
 
 
@@ -71,7 +71,7 @@ class TriggerQueue:
     def __init__(self, services: Services, schema: TypedSchema) -> None:
         self.services = services
         self.schema = schema
-        self._waiting: deque[Callable[[], object]] = deque()
+        self._waiting = CallQueue()
         self._changed: dict[tuple[str, str], _Changed] = {}
 
     def run(self, plan: WritePlan, values: Sequence[Any]) -> Outcome:
@@ -80,7 +80,7 @@ class TriggerQueue:
         outcome = _TableWrite(self, plan, values).run()
         last_id = engine.last_insert_rowid()
         while self._waiting:
-            self._waiting.popleft()()
+            self._waiting.run_next()
         engine.set_last_insert_rowid(last_id)
         return outcome
 
@@ -91,39 +91,56 @@ class TriggerQueue:
         return self._changed[table, verb]
 
     def add_events(self, events: list[TriggerEvent], changed: _Changed) -> None:
-        """Add AFTER triggers."""
-        for event in events:
-            if is_deferred(self.services, event.trigger):
-                transaction_of(self.services).trigger_events.append(event)
+        """Add the AFTER triggers of a row."""
+        for trigger, table, verb, old, new in events:
+            kind = EventKind(trigger, table, verb)
+            if is_deferred(self.services, trigger):
+                transaction_of(self.services).trigger_events.add(kind, old, new)
             else:
-                self._waiting.append(partial(self._fire, event, changed))
+                self._waiting.add(self._fire, (kind, changed), old, new)
 
-    def _fire(self, event: TriggerEvent, changed: _Changed) -> None:
-        trigger = event.trigger
-        if not trigger.is_for_rows and not any(one is event for one in changed.last_events):
-            return
+    def end_write(self, events: Iterable[TriggerEvent], changed: _Changed) -> None:
+        """Add the AFTER STATEMENT triggers. They replace those of earlier actions that have not fired."""
+        changed.write_count += 1
+        for event in events:
+            kind = EventKind(event.trigger, event.table, event.verb)
+            self._waiting.add(self._fire_if_last, (kind, changed), (changed.write_count,))
+
+    def _fire_if_last(self, subject: tuple[EventKind, _Changed], write: Values) -> None:
+        _, changed = subject
+        if write == (changed.write_count,):
+            self._fire(subject, None, None)
+
+    def _fire(self, subject: tuple[EventKind, _Changed], old: Values | None, new: Values | None) -> None:
+        kind, changed = subject
+        trigger = kind.trigger
         tables = {}
         if trigger.old_table or trigger.new_table:
-            columns = event.table.columns.values()
+            columns = kind.table.columns.values()
+            parts = self.services.state.transition_parts
             changed.seen = changed.seen or (
-                transition_table(columns, [one.old for one in changed.changes if one.old]),
-                transition_table(columns, [one.new for one in changed.changes if one.new]),
+                transition_table(columns, (one.old for one in changed.changes if one.old), parts),
+                transition_table(columns, (one.new for one in changed.changes if one.new), parts),
             )
             tables = {folded(trigger.old_table): changed.seen[0], folded(trigger.new_table): changed.seen[1]}
-        fire(self.services, event, tables)
+        fire(self.services, kind.event(old, new), tables)
 
     def add_duplicates(self, rows: dict[str, set[int]]) -> None:
         """Add the check of deferrable unique constraints."""
+        for constraint, rowids in rows.items():
+            self._waiting.add(self._check_duplicates, constraint, tuple(rowids))
+
+    def _check_duplicates(self, constraint: str, rowids: Values) -> None:
         space = self.services.space
-        self._waiting.append(partial(space.deferrals.check, space.engine, rows, with_deferred=False))
+        space.deferrals.check(space.engine, {constraint: set(rowids)}, with_deferred=False)
 
     def add_keys(self, change: RowChange) -> None:
         """Add the actions and checks of the foreign keys for a row."""
         links = self.schema.links.of_table(change.table)
         for link, old, new in links.removed_keys(change.old, change.new):
-            self._waiting.append(partial(self._act, link, old, new))
+            self._waiting.add(self._act, link, old, new)
         for link, values in links.added_references(change.old, change.new):
-            self._waiting.append(partial(self._check, link, values))
+            self._waiting.add(self._check, link, values)
 
     def _act(self, link: KeyLink, old: Values, new: Values | None) -> None:
         action = link.constraint.on_delete if new is None else link.constraint.on_update
@@ -179,6 +196,20 @@ class _Row(NamedTuple):
     carried: Values = ()
 
 
+def _batches(rows: Iterator[_Row], count_max: int, *, is_last_alone: bool) -> Iterator[list[_Row]]:
+    batch: list[_Row] = []
+    for row in rows:
+        if len(batch) == count_max:
+            yield batch
+            batch = []
+        batch.append(row)
+    if is_last_alone and len(batch) > 1:
+        yield batch[:-1]
+        yield batch[-1:]
+    elif batch:
+        yield batch
+
+
 class _TableWrite:
     """Steps 1 and 2, for a statement or for one referential action."""
 
@@ -202,8 +233,8 @@ class _TableWrite:
         self._has_writing_trigger = any(one.writes for one in reaches)
         is_watched = self._has_writing_trigger or any(one.tables or Role.EFFECT in one.volatility for one in reaches)
         self._batch_count = 1 if is_watched or plan.conflict_source else _BATCH_COUNT
-        self._written: set[int] = set()
-        self._returned: list[Any] = []
+        self._written = RowsByNumber()
+        self._returned = SpooledRows()
         self._count = 0
 
     def _triggers_for(self, verb: str) -> list[TriggerDefinition]:
@@ -247,8 +278,8 @@ class _TableWrite:
         if second is None:
             return self._write_found(found, sequences)
         split = 1 + second._plan.width
-        outcome = self._write_found([one[split:] for one in found if not one[0]], sequences)
-        second._write_found([one[1:split] for one in found if one[0]], sequences)
+        outcome = self._write_found((one[split:] for one in found if not one[0]), sequences)
+        second._write_found((one[1:split] for one in found if one[0]), sequences)
         return outcome
 
     def _require_unused(self, sequences: dict[str, int]) -> None:
@@ -260,24 +291,24 @@ class _TableWrite:
                 )
                 raise unsupported(what, "use it in one of them, or write one row at a time")
 
-    def _write_found(self, found: list[Values], sequences: dict[str, int]) -> Outcome:
-        plan = self._plan
+    def _write_found(self, found: Iterable[Values], sequences: dict[str, int]) -> Outcome:
         self._begin()
-        if plan.verb == "insert":
-            rows = [_Row("insert", None, None, one) for one in found]
-        else:  # a row may have several matches in FROM
-            rows = [self._found_row(plan.verb, one) for one in {one[0]: one for one in found}.values()]
-        starts = set(range(0, len(rows), self._batch_count))
-        if sequences and rows:  # the last row is a batch of its own, so that the check follows all others
-            starts.add(len(rows) - 1)
-        for start, end in pairwise([*sorted(starts), len(rows)]):
+        # The last row is a batch of its own, so that the check follows all others.
+        for batch in _batches(self._rows_in(found), self._batch_count, is_last_alone=bool(sequences)):
             self._require_unused(sequences)
-            self._run_batch(self._with_ids(rows[start:end]))
+            self._run_batch(self._with_ids(batch))
         for verb in reversed(self._verbs):
-            changed = self._changed[verb]
-            changed.last_events = list(self._due_events(verb, "after"))
-            self._queue.add_events(changed.last_events, changed)
+            self._queue.end_write(self._due_events(verb, "after"), self._changed[verb])
         return Outcome(self._returned, (), self._count)
+
+    def _rows_in(self, found: Iterable[Values]) -> Iterator[_Row]:
+        seen = RowsByNumber()
+        for one in found:
+            if self._plan.verb == "insert":
+                yield _Row("insert", None, None, one)
+            elif one[0] not in seen:  # a row may have several matches in FROM
+                seen[one[0]] = ()
+                yield self._found_row(self._plan.verb, one)
 
     def _check_schema(self) -> None:
         if self._services.space.head.schema != self._queue.schema.tag:
@@ -414,7 +445,7 @@ class _TableWrite:
         found = self._run_piece(self._plan.conflict_source, (*proposed.new, rowid))
         self._run_batch([self._found_row("update", one) for one in found])
 
-    def _run_piece(self, query: str, values: Values) -> list[Any]:
+    def _run_piece(self, query: str, values: Values) -> CollectedRows:
         return run_query(self._services, query, [*self._values, *values], reads_tables=self._plan.reads_late)
 
     def _on_written(self, row: _Row, written: WrittenRow, *, with_keys: bool) -> None:
@@ -424,9 +455,9 @@ class _TableWrite:
         if (change := written.change) is None:
             return
         self._count += 1
-        self._written.add(change.new_rowid)
+        self._written[change.new_rowid] = ()
         changed = self._changed[row.verb]
-        changed.changes.append(change)
+        changed.changes.add(change)
         events = list(self._due_events(row.verb, "after", change.old, change.new))
         queue.add_events([one for one in events if one.trigger.name < _KEY_TRIGGERS], changed)
         if with_keys:
@@ -435,4 +466,6 @@ class _TableWrite:
             queue.add_duplicates(written.duplicates)
         queue.add_events([one for one in events if one.trigger.name >= _KEY_TRIGGERS], changed)
         if self._plan.returning:
-            self._returned += self._run_piece(self._plan.returning, (change.new or change.old or ()) + row.carried)
+            self._returned.add_all(
+                self._run_piece(self._plan.returning, (change.new or change.old or ()) + row.carried)
+            )

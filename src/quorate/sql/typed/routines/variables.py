@@ -64,7 +64,7 @@ class RowVariable:
 
 
 class TransitionTable(NamedTuple):
-    """The rows that a statement has changed, as a JSON array of arrays. See `bindings.py`."""
+    """The rows that a statement has changed, as a JSON array of the positions of their parts. See `bindings.py`."""
 
     columns: tuple[TypedColumn, ...]
     rows: str
