@@ -6,6 +6,7 @@ from quorate.sqlcore import messages
 
 def lower_limits(monkeypatch, large_row_count=3):
     monkeypatch.setattr(following, "ROW_COUNT_MIN", 1)
+    monkeypatch.setattr(following, "FOREIGN_COUNT_MIN", 8)
     monkeypatch.setattr(following, "PIECE_BYTES", 40)
     monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 1_000)
     monkeypatch.setattr(spooled_rows, "FEW_COUNT", 2)

@@ -29,7 +29,7 @@ from quorate.sqlcore import NAME_BYTES, ROW_LOGS, Record, RowChange, messages, p
 ROW_COUNT_MIN: Final = 100
 """A shorter log is replayed in less time than it takes to fetch those of others."""
 FOREIGN_COUNT_MIN: Final = 1_000
-"""In one move, a workspace follows as many rows as it has itself, and at least this many."""
+"""One move follows at most this many rows, or as many as the own log has. Only longer logs ask for large ones."""
 PIECE_BYTES: Final = 256 << 10
 _RECORD_COUNT: Final = 64
 _LOG_LEVEL: Final = 3
@@ -42,6 +42,8 @@ class MissingLogError(Exception):
 
 def keys_of_follower(row_count: int) -> messages.Keys:
     """Return what a transaction with a log of this length shares."""
+    if row_count < FOREIGN_COUNT_MIN:
+        return {messages.FOLLOW: messages.SHARE}
     return {messages.FOLLOW: messages.SHARE, f"{messages.FOLLOW}{row_count.bit_length()}": messages.SHARE}
 
 

@@ -89,10 +89,10 @@ class LargeRunLocks:
             self._kept.update(locks.trail[trail_count:])
         return is_right
 
-    def lock_changes(self) -> None:
-        """Lock the keys of the changed rows."""
+    def lock_changes(self, others: messages.Keys) -> None:
+        """Lock the keys of the changed rows, and some others with the same requests."""
         for keys, deferred in self._parts():
-            self.lock(keys)
+            self.lock(others | keys)
             self.uses.add({key: messages.WRITE for key in keys if "\0" not in key}, deferred)
 
     def lock(self, keys: messages.Keys) -> None:

@@ -215,7 +215,6 @@ class LockingStatement:
     def _maybe_lock_large(self, run: StatementRun, obstacles: KeyParts) -> KeyUses | None:
         """Like `_maybe_lock_small`. See `large_runs.py`."""
         large = LargeRunLocks(self._tx, run, self._kept)
-        large.lock(self._following(run))
         has_right_ids = large.maybe_get_ids()
         if not self._is_fresh and not run.is_decided_by_keys and not self._maybe_get(run, messages.LockRequest()):
             return None
@@ -224,7 +223,7 @@ class LockingStatement:
         whole = dict.fromkeys(run.plan.locked_tables, messages.WRITE)
         for keys in chain(run.guards.get(_WAIT, ()), [whole]):
             large.lock(keys)
-        large.lock_changes()
+        large.lock_changes(self._following(run))
         for keys in obstacles:
             large.lock(keys)
         for keys in chain([whole], *run.guards.values()):
