@@ -59,8 +59,11 @@ async def fetch(db, path, share_at, linger_s=10):
     return path.read_bytes()
 
 
-@pytest.mark.parametrize(("gap_s", "linger_s"), [(0, 10), (0.1, 0), (8, 10)])
-def test_eight_fetchers_cost_the_cluster_at_most_two_copies(tmp_path, sent, gap_s, linger_s):
+@pytest.mark.parametrize(
+    ("count", "gap_s", "linger_s"),
+    [(8, 0, 10), (8, 0.1, 0), (8, 8, 10), (50, 0, 10), pytest.param(50, 0.1, 10, marks=pytest.mark.soak)],
+)
+def test_fetchers_cost_the_cluster_at_most_two_copies(tmp_path, sent, count, gap_s, linger_s):
     """Also if each starts only when the one before has finished, or if the first ones leave at once."""
 
     async def main(db, fleet):
@@ -68,11 +71,11 @@ def test_eight_fetchers_cost_the_cluster_at_most_two_copies(tmp_path, sent, gap_
             await asyncio.sleep(number * gap_s)
             return await fetch(db, tmp_path / str(number), here(fleet), linger_s)
 
-        assert await asyncio.gather(*map(one, range(8))) == [MODEL] * 8
+        assert await asyncio.gather(*map(one, range(count))) == [MODEL] * count
 
     run(main)
     assert len(MODEL) <= sum(sent) <= 2 * len(MODEL)
-    assert len([*tmp_path.iterdir()]) == 8
+    assert len([*tmp_path.iterdir()]) == count
 
 
 class Liar:
@@ -142,7 +145,7 @@ def test_a_fetch_keeps_its_version_and_replaces_the_file_at_once(tmp_path, conte
         path.chmod(0o600)
         (tmp_path / ".file.quorate-partial").write_bytes(bytes(9_000))
         first = asyncio.create_task(fetch(db, path, here(fleet)))
-        await asyncio.sleep(1)
+        await asyncio.sleep(2)
         await db.objects("b").put("model", content)
         with pytest.raises(UsageError, match="another process"):
             await fetch(db, path, None)

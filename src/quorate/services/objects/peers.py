@@ -40,6 +40,7 @@ _LOOK_S: Final = 3.0
 _PROVIDE_S: Final = 10.0
 _AVOIDANCE_S: Final = 30.0
 _START_S: Final = 3.0
+_SETTLE_S: Final = 0.5
 _ASKED_COUNT_MAX: Final = 8
 _CALL_COUNT_MAX: Final = 128
 
@@ -103,6 +104,7 @@ class Swarm:
             for shared in self._buckets.values():
                 stack.enter_context(shared.attached())
             async with registration:
+                await self._settle()
                 yield
 
     def peers_of(self, blob: str) -> list[Address]:
@@ -131,6 +133,14 @@ class Swarm:
             raise Denied(f"sharing needs the rules service={self._service} {rules} ({cause})") from cause
         except (QuorateError, TimeoutError) as cause:
             log.warning("cannot share chunks yet, still trying: %s", str(cause) or "the cluster does not answer")
+
+    async def _settle(self) -> None:
+        """Wait while other peers arrive. Otherwise each would know only a few, and ask the cluster itself."""
+        end = self.clock.now() + _START_S
+        version = None
+        while version != self._catalog.version and self.clock.now() < end:
+            version = self._catalog.version
+            await asyncio.sleep(_SETTLE_S)
 
     async def _answer(self, call: Call) -> bytes:
         """Return a chunk, or no bytes if it is not available here."""
