@@ -63,6 +63,14 @@ def test_accepting_differences_accepts_no_loss(shell, ours, postgresql_url):
         assert ours("SELECT count(*) FROM t") == [(5,)]
 
 
+@pytest.mark.parametrize("table", ["quorate_tickets", "quorate_receipts"])
+def test_the_order_of_tickets_does_not_stop_an_import(shell, ours, postgresql_url, table):
+    with database_with("LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", postgresql_url) as (server, url):
+        server.execute(f"ALTER TABLE t RENAME TO {table}")
+        check(shell("--import", url))
+        assert ours(f"SELECT count(*) FROM {table}") == [(5,)]
+
+
 def test_an_enum_that_becomes_text_is_named(shell, source, ours):
     url = source("CREATE TYPE size AS ENUM ('S', 'L'); CREATE TABLE t AS SELECT unnest('{S,L}'::size[]) a")
     ours("CREATE TABLE t (a text)")

@@ -21,6 +21,8 @@ from quorate.sqlvalues import DEFAULT_CONFIGURATION, form_of
 _SAMPLE_ROW_COUNT: Final = 10_000
 _SAMPLE_LENGTH: Final = 100
 _TEXTS: Final = ("text", "bpchar")
+# Their keys are random, and no result depends on their order.
+_TICKET_TABLES: Final = ("quorate_tickets", "quorate_receipts")
 _IS_UTC: Final = re.compile(
     r"(?:Etc/)?(?:(?:UTC|GMT)(?:[-+]?0)?|UCT|Universal|Zulu|Greenwich)", re.IGNORECASE
 ).fullmatch
@@ -117,7 +119,7 @@ class Meanings:
             kinds = {theirs.type.name, ours.type.name}
             if len(kinds) > 1 and not kinds <= {"int2", "int4", "int8"}:
                 self.notes.append(f"{place} is {theirs.type} in PostgreSQL, and {ours.type} in Quorate")
-            if theirs.name not in ordered or ours.type.name not in _TEXTS:
+            if theirs.name not in ordered or ours.type.name not in _TEXTS or table in _TICKET_TABLES:
                 continue
             if swapped := _swapped(self._sorted_sample(source, theirs), ours):
                 text = f"the order of {place}: PostgreSQL sorts {swapped[0]!r:.40} before {swapped[1]!r:.40}, "
