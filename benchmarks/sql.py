@@ -39,7 +39,7 @@ class _Bench:
     def __init__(self, url: str, postgres: Any, directory: str, round_count: int, span_s: float) -> None:
         self.url, self.postgres, self.round_count, self.span_s = url, postgres, round_count, span_s
         self.db = quorate.sql.shared_client(url)
-        self.sql = quorate.sql.open(url, check_same_thread=False)
+        self.sql = quorate.sql.open(url, isolation="read committed", check_same_thread=False)
         self.local = sqlite3.connect(f"{directory}/local.db", check_same_thread=False)
         for connection in (self.sql, self.local):
             connection.executescript(f"{_TABLES.format('integer')}; {_ROWS}")
@@ -132,7 +132,7 @@ class _Bench:
 
 
 def _write(url: str, span_s: float, barrier: Any) -> tuple[int, float, float]:
-    with contextlib.closing(quorate.sql.open(url)) as sql:
+    with contextlib.closing(quorate.sql.open(url, isolation="read committed")) as sql:
         sql.execute(POINT).fetchall()
         barrier.wait(120)
         count, began = 0, time.monotonic()
