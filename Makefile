@@ -92,11 +92,12 @@ bench-parts: $(STAMP)
 # Sphinx has an environment of its own. A warning fails the build, such as for a broken link or an unlisted page.
 SITE := .cache/site
 $(SITE)/.ready: tools/site/requirements.lock tools/site/package-lock.json | $(BIN)/python
+	@command -v npm >/dev/null || { echo "make docs needs npm, which fetches the script for diagrams"; exit 1; }
 	@echo "Installing the locked tools of the manual (once) ..."
 	@$(BIN)/python -m venv --clear $(SITE)
 	@$(SITE)/bin/pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r tools/site/requirements.lock
 	@cp tools/site/package.json tools/site/package-lock.json $(SITE)
-	@$(SITE)/bin/npm ci --prefix $(SITE) --loglevel error --ignore-scripts --no-audit --no-fund
+	@npm ci --prefix $(SITE) --loglevel error --ignore-scripts --no-audit --no-fund
 	@touch $@
 
 docs: $(STAMP) $(SITE)/.ready

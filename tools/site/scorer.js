@@ -8,7 +8,10 @@ var Scorer = {
   partialTitle: 7,
   term: 5,
   partialTerm: 2,
-  score: ([page, , , , score]) => {
+  score: ([page, title, anchor, , score]) => {
+    // Sphinx weighs the title of a page no more than any of its headings.
+    const query = new URLSearchParams(location.search).get("q").trim().toLowerCase();
+    if (!anchor && title.toLowerCase().includes(query)) score += 10;
     const isBackground = /^[A-Z]|^docs\/(reference\/api|older|decisions|protocols|lab)\//.test(page);
     return isBackground ? score / 2.5 : score;
   },
