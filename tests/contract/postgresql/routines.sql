@@ -397,6 +397,9 @@ ALTER TABLE stock ADD CHECK (twice > 0) NOT VALID, ADD CHECK (name < 'B') NOT VA
 !INSERT INTO stock VALUES (1, 1) ON CONFLICT (id) DO UPDATE SET note = 'x'
 UPDATE stock SET note = 'x' WHERE id = 2 RETURNING *
 UPDATE stock SET n = 4 WHERE id = 1 RETURNING *
+ALTER TABLE stock RENAME name TO title; ALTER TABLE stock RENAME TO goods
+UPDATE goods SET note = 'y' WHERE id < 3
+!UPDATE goods SET note = 'y'
 
 -- a replaced function is checked for its triggers
 CREATE TABLE page (title text UNIQUE); ALTER TABLE page ADD UNIQUE (title)

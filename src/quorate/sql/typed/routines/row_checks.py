@@ -57,7 +57,8 @@ def unseen_checks(change: nodes.Change, catalog: Catalog) -> list[RowCheck]:
             if local != one.stored or (is_skipped and not one.is_valid):
                 query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({_given_row(table)})"
                 checks.append(RowCheck(table.name, one.name, query))
-    if checks and (change.resolution or table.stored or effects_of(change, catalog).triggers):
+    has_virtual_column = any(one.stored.is_virtual for one in table.columns)
+    if checks and (change.resolution or table.stored or has_virtual_column or effects_of(change, catalog).triggers):
         return []
     return checks
 
