@@ -6,11 +6,12 @@ import re
 import statistics
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.second_year.meter import Outcome, run_operation
-from benchmarks.second_year.neighbours import REQUESTS, repeating
+from benchmarks.second_year.neighbours import REQUESTS, Waits, repeating
 from benchmarks.second_year.operations import OPERATIONS, READING_GROUPS
 from benchmarks.second_year.rows import sql
 from benchmarks.second_year.servers import PostgreSQL, Quorate, Server
@@ -53,7 +54,7 @@ def compare(options: Options, echo: Callable[[str], None]) -> bool:
         if options.beside == "site":
             error_counts = [_print_waits(server, options, echo) for server in (ours, theirs)]
             return not any(error_counts)
-        writers = []
+        writers: list[Future[Waits]] = []
         if options.beside == "writer":
             for server in (ours, theirs):
                 writers += stack.enter_context(repeating({"other table": stack.enter_context(server.web())}))

@@ -12,6 +12,7 @@ PRODUCT_COUNT = LINE_COUNT // 60
 class Customer(models.Model):
     """One for 15 lines."""
 
+    id: int
     email = models.EmailField(unique=True)
     name = models.CharField(max_length=100)
     city = models.CharField(max_length=60)
@@ -22,6 +23,7 @@ class Customer(models.Model):
 class Product(models.Model):
     """One for 60 lines."""
 
+    id: int
     sku = models.CharField(max_length=20, unique=True)
     title = models.CharField(max_length=100, db_index=True)
     description = models.TextField()
@@ -32,6 +34,8 @@ class Product(models.Model):
 class Order(models.Model):
     """One for 3 lines."""
 
+    id: int
+    lines: "models.Manager[Line]"
     customer = models.ForeignKey(Customer, models.CASCADE, related_name="orders")
     token = models.UUIDField(unique=True)
     status = models.CharField(max_length=12, db_index=True)

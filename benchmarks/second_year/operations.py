@@ -43,7 +43,9 @@ OPERATIONS: dict[str, Operation] = {}
 READING_GROUPS = ("page", "admin", "report")
 
 
-def _operation(group: str, call_count: int = 1, check: str = "") -> Callable:
+def _operation(
+    group: str, call_count: int = 1, check: str = ""
+) -> Callable[[Callable[[int], object]], Callable[[int], object]]:
     def register(function: Callable[[int], object]) -> Callable[[int], object]:
         OPERATIONS[function.__name__.removeprefix("_")] = Operation(function, group, call_count, check)
         return function
@@ -185,7 +187,7 @@ def _count_by_city(n: int) -> object:
 @_operation("report")
 def _top_customers(n: int) -> object:
     return [
-        (one.id, one.spent)
+        (one.id, one.spent)  # type: ignore[attr-defined]  # an annotation
         for one in Customer.objects.annotate(spent=Sum("orders__total", default=0)).order_by("-spent", "id")[:20]
     ]
 
@@ -289,7 +291,7 @@ def _bulk_update_1000(n: int) -> object:
 
 
 @_operation("write", check="SELECT sum(points) FROM shop_customer")
-def _save_500_in_one_transaction(n: int) -> object:
+def _save_500_in_one_transaction(n: int) -> None:
     with transaction.atomic():
         for number in range(1, 501):
             customer = Customer.objects.get(id=number)
@@ -308,12 +310,12 @@ def _cascade_delete_a_twentieth(n: int) -> object:
 
 
 @_operation("migration", check="SELECT count(*) FROM shop_line WHERE NOT is_gift")
-def _add_field_with_default(n: int) -> object:
+def _add_field_with_default(n: int) -> None:
     _migrate(migrations.AddField("Line", "is_gift", models.BooleanField(default=False)))
 
 
 @_operation("migration", check=_LINES)
-def _remove_field(n: int) -> object:
+def _remove_field(n: int) -> None:
     _migrate(
         migrations.RemoveField(
             "Line", "is_gift" if "is_gift" in _project_state().models["shop", "line"].fields else "title"
@@ -322,15 +324,15 @@ def _remove_field(n: int) -> object:
 
 
 @_operation("migration", check="SELECT max(recipient) FROM shop_order WHERE id < 1000")
-def _alter_field_longer_text(n: int) -> object:
+def _alter_field_longer_text(n: int) -> None:
     _migrate(migrations.AlterField("Order", "recipient", models.CharField(max_length=200)))
 
 
 @_operation("migration", check="SELECT count(*), sum(total) FROM shop_order WHERE id < 1000")
-def _alter_field_more_places(n: int) -> object:
+def _alter_field_more_places(n: int) -> None:
     _migrate(migrations.AlterField("Order", "total", models.DecimalField(max_digits=14, decimal_places=3)))
 
 
 @_operation("migration", check="SELECT min(recipient) FROM shop_order")
-def _add_index_on_text(n: int) -> object:
+def _add_index_on_text(n: int) -> None:
     _migrate(migrations.AddIndex("Order", models.Index(fields=["recipient"], name="order_recipient")))

@@ -28,7 +28,7 @@ OPENING = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
 DAY = dt.timedelta(days=1)
 
 
-def _invented_rows() -> Iterator[tuple[Any, Iterable[tuple]]]:
+def _invented_rows() -> Iterator[tuple[Any, Iterable[tuple[Any, ...]]]]:
     """Yield each model with its rows, without their ids. About one name in ten is not ASCII."""
     rng = random.Random(2)
     syllables = [a + b for a in "bdfghklmnprstvw" for b in ("a", "e", "i", "o", "ur", "an", "el")] + ["mü", "lé"]
@@ -58,7 +58,7 @@ def _invented_rows() -> Iterator[tuple[Any, Iterable[tuple]]]:
         for n in range(PRODUCT_COUNT)
     ]
 
-    def order(n: int) -> tuple:
+    def order(n: int) -> tuple[Any, ...]:
         buyer = rng.randrange(CUSTOMER_COUNT)
         status = "shipped"
         if n > ORDER_COUNT * 0.99:
@@ -76,11 +76,12 @@ def _invented_rows() -> Iterator[tuple[Any, Iterable[tuple]]]:
         token = uuid.UUID(int=rng.getrandbits(128))
         return buyer + 1, token, status, placed, total, *customers[buyer][1:3], json.dumps(details)
 
-    def line(n: int) -> tuple:
+    def line(n: int) -> tuple[Any, ...]:
         product = int(PRODUCT_COUNT * rng.random() ** 2)
         return n // 3 + 1, product + 1, products[product][1], rng.randint(1, 4), products[product][3]
 
-    yield from [(Customer, customers), (Product, products)]
+    yield Customer, customers
+    yield Product, products
     yield from [(Order, map(order, range(ORDER_COUNT))), (Line, map(line, range(3 * ORDER_COUNT)))]
 
 
@@ -100,7 +101,7 @@ def load() -> None:
                     for row in rows:
                         copy.write_row(row)
             else:
-                cursor.executemany(f"INSERT INTO {target} VALUES ({', '.join(['%s'] * len(columns))})", rows)
+                cursor.executemany(f"INSERT INTO {target} VALUES ({', '.join(['%s'] * len(columns))})", rows)  # type: ignore[arg-type]  # Django takes any iterable
         cursor.execute("COMMIT")
     with connection.schema_editor() as editor:
         editor.add_index(Product, GinIndex(SearchVector("description", config="english"), name="product_words"))
@@ -108,7 +109,7 @@ def load() -> None:
         sql("VACUUM ANALYZE")
 
 
-def sql(text: str) -> list[tuple] | None:
+def sql(text: str) -> list[tuple[Any, ...]] | None:
     """Run a statement, and return its rows."""
     with connection.cursor() as cursor:
         cursor.execute(text)

@@ -32,7 +32,7 @@ class Server(abc.ABC):
 
     name: str
     _stop_signal: signal.Signals
-    _process: subprocess.Popen
+    _process: subprocess.Popen[bytes]
 
     def __init__(self, port: int, scratch: Path) -> None:
         self.port = port
@@ -40,7 +40,7 @@ class Server(abc.ABC):
         self._data = scratch / self.name
 
     @abc.abstractmethod
-    def _launch(self, **how: Any) -> subprocess.Popen: ...
+    def _launch(self, **how: Any) -> subprocess.Popen[bytes]: ...
 
     @abc.abstractmethod
     def _is_up(self) -> bool: ...
@@ -60,7 +60,7 @@ class Server(abc.ABC):
         for one in (parent, *parent.children(recursive=True)):
             with contextlib.suppress(OSError):
                 total += time.clock_gettime(~one.pid << 3 | 2)  # what clock_getcpuclockid returns on Linux
-        return total
+        return float(total)
 
     @contextlib.contextmanager
     def loaded(self, keep: Path | None) -> Iterator[Self]:
@@ -111,13 +111,13 @@ class Quorate(Server):
         super().__init__(port, scratch)
         self._url_options = url_options
 
-    def _launch(self, **how: Any) -> subprocess.Popen:
-        options = ["--nodes", "1", "--port", str(self.port), "--dir", self._data]
+    def _launch(self, **how: Any) -> subprocess.Popen[bytes]:
+        options = ["--nodes", "1", "--port", str(self.port), "--dir", str(self._data)]
         return subprocess.Popen([sys.executable, "-m", "quorate", "up", *options], **how)
 
     def _is_up(self) -> bool:
         with contextlib.suppress(redis.RedisError), redis.Redis("127.0.0.1", self.port) as client:
-            return client.delete("is-it-up") == 0
+            return bool(client.delete("is-it-up") == 0)
         return False
 
     def _database(self, port: int) -> dict[str, Any]:
@@ -130,16 +130,27 @@ class PostgreSQL(Server):
     name = "PostgreSQL"
     _stop_signal = signal.SIGINT
 
-    def _launch(self, **how: Any) -> subprocess.Popen:
+    def _launch(self, **how: Any) -> subprocess.Popen[bytes]:
         if os.geteuid() == 0:
             how["user"] = _UNPRIVILEGED_USER
         if not self._data.exists():
             self._data.mkdir()
             shutil.chown(self._data, how.get("user", os.geteuid()))
             locale = ["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US"]
-            options = ["-D", self._data, "-U", "shop", "-A", "trust", "--no-sync", *locale]
+            options = ["-D", str(self._data), "-U", "shop", "-A", "trust", "--no-sync", *locale]
             subprocess.run([_program("initdb"), *options], check=True, **how)
-        options = ["-D", self._data, "-p", str(self.port), "-h", "127.0.0.1", "-k", "", "--autovacuum=off", "--jit=off"]
+        options = [
+            "-D",
+            str(self._data),
+            "-p",
+            str(self.port),
+            "-h",
+            "127.0.0.1",
+            "-k",
+            "",
+            "--autovacuum=off",
+            "--jit=off",
+        ]
         serial = ["--max_parallel_workers_per_gather=0", "--max_parallel_maintenance_workers=0"]
         return subprocess.Popen([_program("postgres"), *options, *serial], **how)
 

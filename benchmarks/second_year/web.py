@@ -39,7 +39,7 @@ def _serve(pipe: Connection, database: dict[str, Any], line_count: int) -> None:
         pipe.send(function(*arguments))
 
 
-class Web(contextlib.AbstractContextManager):
+class Web(contextlib.AbstractContextManager["Web"]):
     """The benchmark's end of a web process."""
 
     def __init__(self, database: dict[str, Any]) -> None:
@@ -50,7 +50,7 @@ class Web(contextlib.AbstractContextManager):
         far.close()
         self._pipe.recv()
 
-    def call(self, function: Callable, *arguments: object) -> Any:
+    def call(self, function: Callable[..., object], *arguments: object) -> Any:
         """Run a function in the process, and return its result."""
         self._pipe.send((function, arguments))
         return self._pipe.recv()

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar, cast
 
 from django.db import close_old_connections, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.django.cluster_wrapper import ClusterWrapper
@@ -32,13 +33,13 @@ T = TypeVar("T")
 _NOT_ASYNCHRONOUS: Final = "`atomic` cannot commit with an `async def`; use a plain `def`, with async_to_sync in it"
 
 
-def watch_blocks(blocks: Iterable[Any]) -> None:
+def watch_blocks(blocks: Iterable[transaction.Atomic]) -> None:
     """Decide at each call what the objects of some decorators `atomic` do."""
     for block in blocks:
         internals.replace_context(block, functools.partial(_entered, block))
 
 
-def _source_of(wrapper: Any) -> tickets.TicketSource | None:
+def _source_of(wrapper: BaseDatabaseWrapper) -> tickets.TicketSource | None:
     """Return the source of a connection to PostgreSQL on which the running handler can write its receipt."""
     source: Any = tickets.source_named(wrapper.alias)
     if source is None or tickets.current_duty() is None or not source.is_enabled(wrapper):
@@ -46,7 +47,7 @@ def _source_of(wrapper: Any) -> tickets.TicketSource | None:
     return cast("tickets.TicketSource", source)
 
 
-def joining(function: Callable[..., T], blocks: Mapping[Any, list[str]]) -> Callable[..., T]:
+def joining(function: Callable[..., T], blocks: Mapping[transaction.Atomic, list[str]]) -> Callable[..., T]:
     """Return a function for a worker, given the objects of its decorators `atomic`. Other callers notice no change."""
     watch_blocks(blocks)
 
@@ -114,7 +115,7 @@ def _runs_later(function: object) -> UsageError:
     return UsageError(f"exactly_once needs a plain `def`, but the body of {function!r} would run after its block")
 
 
-def _declared_block(function: object, block: Any) -> Any:
+def _declared_block(function: object, block: transaction.Atomic) -> contextlib.AbstractContextManager[None]:
     """Return the context of one call of a function with `exactly_once`. Raise UsageError if it could be repeated."""
     handler = handler_calls.running.get()
     attempt = attempts.uncommitted()
@@ -142,7 +143,7 @@ def _declared_block(function: object, block: Any) -> Any:
     raise UsageError(f"exactly_once cannot commit the database {wrapper.alias!r} with this handler: {reason}")
 
 
-def _entered(block: Any) -> Any:
+def _entered(block: transaction.Atomic) -> contextlib.AbstractContextManager[None]:
     handler = handler_calls.running.get()
     above = handler.blocks.get(block) if handler else None
     wrapper = transaction.get_connection(block.using)
@@ -156,7 +157,7 @@ def _entered(block: Any) -> Any:
 
 
 @contextlib.contextmanager
-def _block_of_handler(block: Any, above: list[str] | None, *, is_required: bool) -> Iterator[None]:
+def _block_of_handler(block: transaction.Atomic, above: list[str] | None, *, is_required: bool) -> Iterator[None]:
     """Run a block. `above` has the modules of the decorators above it, or is None if it is not the handler's own."""
     handler = handler_calls.running.get()
     attempt = attempts.uncommitted()

@@ -1,14 +1,15 @@
 """The private names of Django that we use. A version that lacks one is refused before anything depends on it.
 
 The classes override Django's private methods, and pass each call on to a method with a name of ours. Without the
-check, a version that has renamed such a method would silently stop calling ours.
+check, a version that has renamed such a method would silently stop calling ours. The stubs of Django
+have no private names, so only that check covers them.
 """
 
 import contextlib
 import pkgutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import django
 from django.core.exceptions import ImproperlyConfigured
@@ -18,6 +19,10 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.ddl_references import Statement
+from django.db.models import Model
+
+if TYPE_CHECKING:
+    from django.db.migrations import RunSQL
 
 # The attributes of a DatabaseWrapper that describe its connection outside of a block.
 CONNECTION_STATE: Final = (
@@ -54,7 +59,11 @@ def require_overridden(hooks: type, stock: type) -> None:
 
 
 class TransactionHooks(BaseDatabaseWrapper):
-    """Calls `after_transaction`, `after_savepoint` and `after_rollback_to`."""
+    """Reports the ends of transactions, and their savepoints."""
+
+    after_transaction: Callable[[], None]
+    after_savepoint: Callable[[str], None]
+    after_rollback_to: Callable[[str], None]
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -68,24 +77,24 @@ class TransactionHooks(BaseDatabaseWrapper):
             yield cursor
 
     def _commit(self) -> None:
-        super()._commit()
+        _private(super(), "_commit")()
         self.after_transaction()
 
     def _rollback(self) -> None:
         self.after_transaction()
-        super()._rollback()
+        _private(super(), "_rollback")()
 
     def _savepoint(self, sid: str) -> None:
-        super()._savepoint(sid)
+        _private(super(), "_savepoint")(sid)
         self.after_savepoint(sid)
 
     def _savepoint_rollback(self, sid: str) -> None:
-        super()._savepoint_rollback(sid)
+        _private(super(), "_savepoint_rollback")(sid)
         self.after_rollback_to(sid)
 
 
 def watch_transactions(
-    wrapper: Any,
+    wrapper: BaseDatabaseWrapper,
     *,
     around_commit: Callable[[Callable[[], None]], None],
     before_rollback: Callable[[], None],
@@ -103,13 +112,13 @@ def watch_transactions(
         setattr(wrapper, name, call)
 
     commit = _private(wrapper, "_commit")
-    wrapper._commit = lambda: around_commit(commit)
+    wrapper._commit = lambda: around_commit(commit)  # type: ignore[attr-defined]
     preceded("_rollback", before_rollback)
     preceded("_close", before_rollback)
     preceded("_savepoint_rollback", before_rollback_to)
 
 
-def swap_commit_hooks(wrapper: Any, hooks: list[Any]) -> list[Any]:
+def swap_commit_hooks(wrapper: BaseDatabaseWrapper, hooks: list[Any]) -> list[Any]:
     """Replace what `on_commit` has registered, and return that."""
     earlier: list[Any] = _private(wrapper, "run_on_commit")
     wrapper.run_on_commit = hooks
@@ -119,7 +128,7 @@ def swap_commit_hooks(wrapper: Any, hooks: list[Any]) -> list[Any]:
 def replace_context(block: transaction.Atomic, new_context: Callable[[], object]) -> None:
     """Choose what the decorator `atomic` enters at each call."""
     _private(block, "_recreate_cm")
-    block._recreate_cm = new_context
+    block._recreate_cm = new_context  # type: ignore[attr-defined]
 
 
 def add_functions_of_sqlite(database: object) -> None:
@@ -138,26 +147,33 @@ def add_functions_of_sqlite(database: object) -> None:
 class OperationHooks(BaseDatabaseOperations):
     """Calls `as_instant` before a time is converted to a zone."""
 
+    as_instant: Callable[[str], str]
+
     def _convert_sql_to_tz(self, sql: str, params: Any, tzname: str | None) -> Any:
-        return super()._convert_sql_to_tz(self.as_instant(sql) if tzname else sql, params, tzname)
+        return _private(super(), "_convert_sql_to_tz")(self.as_instant(sql) if tzname else sql, params, tzname)
 
 
 class SchemaHooks(BaseDatabaseSchemaEditor):
     """Asks `removal_of_old_unique` and `is_old_index` before a unique constraint is dropped."""
 
-    def _create_like_index_sql(self, _model: Any, _field: Any) -> None:
+    removal_of_old_unique: Callable[[type[Model], str], str | None]
+    is_old_index: Callable[[type[Model], str], bool]
+
+    def _create_like_index_sql(self, _model: type[Model], _field: Any) -> None:
         """Make no second index, because LIKE can use the ordinary one."""
 
     def _get_sequence_name(self, _table: str, _column: str) -> None:
         """Name none, because the sequence of an identity follows its column."""
 
-    def _delete_unique_sql(self, model: Any, name: str, **options: Any) -> Any:
-        return self.removal_of_old_unique(model, name) or super()._delete_unique_sql(model, name, **options)
+    def _delete_unique_sql(self, model: type[Model], name: str, **options: Any) -> Any:
+        return self.removal_of_old_unique(model, name) or _private(super(), "_delete_unique_sql")(
+            model, name, **options
+        )
 
-    def _delete_constraint_sql(self, template: str, model: Any, name: str) -> Any:
+    def _delete_constraint_sql(self, template: str, model: type[Model], name: str) -> Any:
         if template == self.sql_delete_unique and self.is_old_index(model, name):
             template = self.sql_delete_index
-        return super()._delete_constraint_sql(template, model, name)
+        return _private(super(), "_delete_constraint_sql")(template, model, name)
 
 
 def require_hooks(operations: type, schema_editor: type) -> None:
@@ -168,7 +184,7 @@ def require_hooks(operations: type, schema_editor: type) -> None:
     require_overridden(CreationHooks, BaseDatabaseCreation)
 
 
-def run_forward_sql(operation: Any, editor: object) -> None:
+def run_forward_sql(operation: "RunSQL", editor: object) -> None:
     """Give the statements of a `RunSQL` to a schema editor."""
     _private(operation, "_run_sql")(editor, operation.sql)
 
@@ -189,13 +205,19 @@ def references_in(model: object, expression: object) -> Iterable[tuple[str, ...]
 class CreationHooks(BaseDatabaseCreation):
     """Passes on the requests of the test runner."""
 
-    def _get_test_db_name(self) -> Any:
+    name_for_tests: Callable[[], str]
+    plain_name: Callable[[str], str]
+    create_database: Callable[..., str]
+    clone_database: Callable[[str], None]
+    drop_database: Callable[[str], None]
+
+    def _get_test_db_name(self) -> str:
         return self.name_for_tests()
 
     def _get_database_display_str(self, verbosity: int, database_name: str) -> Any:
-        return super()._get_database_display_str(verbosity, self.plain_name(database_name))
+        return _private(super(), "_get_database_display_str")(verbosity, self.plain_name(database_name))
 
-    def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> Any:  # noqa: FBT001, FBT002
+    def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:  # noqa: FBT001, FBT002
         return self.create_database(is_verbose=verbosity >= 1, asks=not autoclobber, keeps=keepdb)
 
     def _clone_test_db(self, suffix: str, verbosity: int, keepdb: bool = False) -> None:  # noqa: FBT001, FBT002

@@ -13,13 +13,14 @@ from typing import Any, Final
 
 from django.core.management.commands import migrate
 from django.db import Error, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 _KEY: Final = int.from_bytes(b"migrate")
 _POLL_S: Final = 0.25
 
 
 @contextlib.contextmanager
-def migrating(connection: Any, report: Callable[[str], object]) -> Iterator[None]:
+def migrating(connection: BaseDatabaseWrapper, report: Callable[[str], object]) -> Iterator[None]:
     """Hold the lock during a block. The wait has no limit, because a migration may take hours."""
 
     def call(function: str) -> bool:
@@ -43,11 +44,11 @@ def lock_migrations_of(backend: type) -> None:
     handle = migrate.Command.handle
 
     @functools.wraps(handle)
-    def handle_alone(command: Any, *args: Any, **options: Any) -> Any:
+    def handle_alone(command: migrate.Command, *args: Any, **options: Any) -> Any:
         connection = connections[options["database"]]
         if not isinstance(connection, backend) or options.get("plan") or options.get("check_unapplied"):
             return handle(command, *args, **options)
         with migrating(connection, command.stdout.write if options.get("verbosity") else str):
             return handle(command, *args, **options)
 
-    migrate.Command.handle = handle_alone
+    migrate.Command.handle = handle_alone  # type: ignore[method-assign, assignment]

@@ -1,14 +1,12 @@
 """The tables of tickets. They are models so that `migrate`, `flush` and `dumpdata` include them."""
 
-from typing import Any
-
 from django.db import connections, models
 
 __all__: list[str] = []
 
 
-class _Rows(models.Manager):
-    def using(self, alias: str) -> Any:
+class _Rows(models.Manager[models.Model]):
+    def using(self, alias: str | None) -> models.QuerySet[models.Model]:
         """Give `dumpdata` no rows in a project that has not migrated yet."""
         rows = super().using(alias)
         if self.model._meta.db_table in connections[rows.db].introspection.table_names():

@@ -58,19 +58,23 @@ def _opened(bucket: SyncBucket, name: str, mode: str, **text_options: Any) -> An
     else:
         copy = (_AppendedCopy if "a" in mode else _LocalCopy)(bucket, name, mode)
         file = io.BufferedRandom(copy) if "+" in mode else io.BufferedWriter(copy)
-    return file if "b" in mode else io.TextIOWrapper(file, **{"encoding": "utf-8", **text_options})
+    return (
+        file if "b" in mode else io.TextIOWrapper(file, text_options.pop("encoding", None) or "utf-8", **text_options)
+    )
 
 
-class StoredFile(File):
+class StoredFile(File):  # type: ignore[type-arg]  # it is generic only in the stubs
     """A file that can be opened again after it was closed, as the fields of models expect."""
 
     def __init__(self, bucket: SyncBucket, object_name: str, name: str, mode: str) -> None:
         super().__init__(_opened(bucket, object_name, mode), name)
         self._bucket, self._object_name, self.mode = bucket, object_name, mode
 
-    def open(self, mode: str | None = None, **text_options: Any) -> Self:
-        """Go to the beginning, or open the file again if it is closed."""
+    def open(self, mode: str | None = None, *args: Any, **options: Any) -> Self:
+        """Go to the beginning, or open the file again if it is closed. The arguments are those of `open`."""
         if self.closed:
+            text_options = dict(zip(("buffering", "encoding", "errors", "newline"), args, strict=False)) | options
+            text_options.pop("buffering", None)
             self.file = _opened(self._bucket, self._object_name, mode or self.mode, **text_options)
         else:
             self.seek(0)

@@ -9,14 +9,14 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import PermissionDenied
 from django.core.handlers.asgi import ASGIRequest
 from django.db import transaction
-from django.http import Http404, HttpResponse, HttpResponseNotAllowed, StreamingHttpResponse
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseNotAllowed, StreamingHttpResponse
 
 from quorate.django.storage import QuorateStorage
 from quorate.services import objects
 
 
-@transaction.non_atomic_requests  # type: ignore[untyped-decorator]
-def serve(request: Any, path: str, storages: Sequence[QuorateStorage]) -> Any:
+@transaction.non_atomic_requests
+def serve(request: HttpRequest, path: str, storages: Sequence[QuorateStorage]) -> HttpResponse | StreamingHttpResponse:
     """Stream a file from the first of the storages that has it. A private one needs the URL that it has signed."""
     if request.method not in {"GET", "HEAD"}:
         return HttpResponseNotAllowed(["GET", "HEAD"])
@@ -60,5 +60,5 @@ def _is_signed(bucket: Any, name: str, query: str) -> bool:
 
 
 async def _awaited(pieces: Iterator[bytes]) -> AsyncIterator[bytes]:
-    while piece := await sync_to_async(next, thread_sensitive=False)(pieces, b""):
+    while piece := await sync_to_async(lambda: next(pieces, b""), thread_sensitive=False)():
         yield piece

@@ -7,7 +7,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from quorate.api.blocking.bridge import Loop, Twin, blocking, immediate, iterated, like, reading_first
 from quorate.api.blocking.ranges import SyncRangeKeyspace, SyncRangeTransaction
-from quorate.api.blocking.store import SyncTransaction
+from quorate.api.blocking.store import DjangoConnection, SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
 from quorate.services import (
@@ -111,12 +111,16 @@ def threaded(
 
 def in_transaction(
     method: Callable[Concatenate[Any, Any, P], None],
-) -> Callable[Concatenate[Any, SyncTransaction | SyncRangeTransaction | SqlConnection, P], None]:
+) -> Callable[Concatenate[Any, SyncTransaction | SyncRangeTransaction | SqlConnection | DjangoConnection, P], None]:
     """Return the synchronous version of a method that adds commands to a transaction."""
 
-    @like(method, tx=SyncTransaction | SyncRangeTransaction | SqlConnection)
+    @like(method, tx=SyncTransaction | SyncRangeTransaction | SqlConnection | DjangoConnection)
     def add(
-        self: Any, /, tx: SyncTransaction | SyncRangeTransaction | SqlConnection, *args: P.args, **options: P.kwargs
+        self: Any,
+        /,
+        tx: SyncTransaction | SyncRangeTransaction | SqlConnection | DjangoConnection,
+        *args: P.args,
+        **options: P.kwargs,
     ) -> None:
         method(self._inner, getattr(tx, "_inner", tx), *args, **options)
 

@@ -2,7 +2,7 @@
 
 import ssl
 from types import SimpleNamespace, TracebackType
-from typing import Any, ParamSpec, TypeVar, TypeVarTuple, overload
+from typing import Any, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 
 from quorate.api.blocking.audit import SyncAuditLog
 from quorate.api.blocking.bridge import blocking, iterated, wrapped
@@ -10,7 +10,7 @@ from quorate.api.blocking.objects import SyncBucket, SyncWideRows
 from quorate.api.blocking.queues import SyncQueue, threaded
 from quorate.api.blocking.registry import SyncRegistration, SyncRelease, SyncService, blocking_proxy
 from quorate.api.blocking.state import SyncStateServices
-from quorate.api.blocking.store import SyncLeadership, SyncLock, SyncTransaction
+from quorate.api.blocking.store import DjangoConnection, SyncLeadership, SyncLock, SyncTransaction
 from quorate.api.blocking.streams import SyncStream
 from quorate.api.blocking.workflows import SyncRun, SyncWorkflowWorker
 from quorate.client import SqlConnection
@@ -83,7 +83,7 @@ class SyncServices(SyncStateServices):
 
     def start_in(
         self,
-        tx: SyncTransaction | SqlConnection,
+        tx: SyncTransaction | SqlConnection | DjangoConnection,
         workflow: Startable[T, *Args],
         *args: *Args,
         id: str | None = None,  # noqa: A002
@@ -101,6 +101,7 @@ class SyncServices(SyncStateServices):
             run = self._loop.run(self._inner.start_in(later, workflow, *args, id=id, **kwargs))
             tx._join(*steps)
             return SyncRun(self._loop, run)
+        tx = cast("SyncTransaction", tx)  # `outbox_of` has refused any other connection
         return SyncRun(self._loop, tx._loop.run(self._inner.start_in(tx._inner, workflow, *args, id=id, **kwargs)))
 
     def signal_with_start(

@@ -4,7 +4,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from quorate.api.blocking import signatures
 from quorate.api.blocking.bridge import Twin, blocking, immediate, wrapped
@@ -19,6 +19,13 @@ from quorate.client import (
     Watch,
 )
 from quorate.services import leaving_on_sigterm
+
+
+class DjangoConnection(Protocol):
+    """`django.db.connection` as type checkers know it. Only the settings tell whether services can join it."""
+
+    alias: str
+    settings_dict: dict[str, Any]
 
 
 class SyncTransaction(Twin[Transaction]):

@@ -2,10 +2,10 @@
 
 import asyncio
 import dataclasses
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
-from quorate.api.blocking.store import SyncTransaction
+from quorate.api.blocking.store import DjangoConnection, SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
 from quorate.services import Run, Span, tickets, workflows
@@ -27,7 +27,7 @@ class SyncRun(Twin[Run[T]]):
 
     def signal_in(
         self,
-        tx: SyncTransaction | SqlConnection,
+        tx: SyncTransaction | SqlConnection | DjangoConnection,
         name: str,
         value: object = True,  # noqa: FBT002
         *,
@@ -41,7 +41,7 @@ class SyncRun(Twin[Run[T]]):
         if isinstance(tx, SyncTransaction):
             tx._loop.run(send(tx._inner))
         else:  # a connection cannot be used from the event loop
-            getattr(tx, "_inner", tx)._join(send)
+            cast("SqlConnection", getattr(tx, "_inner", tx))._join(send)
 
     info = blocking(Run.info)
     status = blocking(Run.status)

@@ -6,6 +6,9 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.backends.sqlite3.features import DatabaseFeatures as SQLiteFeatures
+from django.db.backends.sqlite3.introspection import DatabaseIntrospection
+from django.db.backends.sqlite3.operations import DatabaseOperations
+from django.db.models import Expression
 from django.db.models.expressions import Col
 from django.utils.asyncio import async_unsafe
 
@@ -25,7 +28,7 @@ _TIMEOUT_S: Final = 30
 _REMEDY: Final = 'set "ENGINE": "quorate.django.postgresql"'
 
 
-class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):
+class Cursor(sqlite.SQLiteCursorWrapper, dbapi.Cursor):  # type: ignore[misc]  # they name their parameters differently
     """Converts Django's placeholders, and passes the statement to the cursor of Quorate."""
 
     def execute(self, query: str, params: Any = None) -> Any:
@@ -82,10 +85,10 @@ class DatabaseFeatures(SQLiteFeatures):
     supports_nulls_distinct_unique_constraints = True
 
 
-class _Operations(sqlite.DatabaseOperations):
+class _Operations(DatabaseOperations):
     compiler_module = "quorate.django.db.compiler"
 
-    def get_decimalfield_converter(self, expression: Any) -> Any:
+    def get_decimalfield_converter(self, expression: Expression) -> Any:
         usual = super().get_decimalfield_converter(expression)
         is_column = isinstance(expression, Col)
 
@@ -98,7 +101,7 @@ class _Operations(sqlite.DatabaseOperations):
         return convert
 
 
-class _Introspection(sqlite.DatabaseIntrospection):
+class _Introspection(DatabaseIntrospection):
     def get_table_list(self, cursor: Any) -> list[Any]:
         return [one for one in super().get_table_list(cursor) if one.name != deferred_keys.TABLE]
 
@@ -107,8 +110,8 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
     """A connection to a database in a cluster. Its `vendor` stays "sqlite", which selects the dialect."""
 
     Database = dbapi
-    client_class = DatabaseClient
-    creation_class = DatabaseCreation
+    client_class = DatabaseClient  # type: ignore[assignment]  # the stubs demand a subclass of that for SQLite
+    creation_class = DatabaseCreation  # type: ignore[assignment]  # as above
     features_class = DatabaseFeatures
     introspection_class = _Introspection
     ops_class = _Operations
@@ -141,7 +144,7 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
             raise ImproperlyConfigured(f"DATABASES[{self.alias!r}] is invalid: {cause}") from None
         return params
 
-    @async_unsafe  # type: ignore[untyped-decorator]
+    @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Open the database. All connections of a process share one client and one cache of pages."""
         connection = quorate.sql.open(self.location.url, **conn_params)

@@ -6,16 +6,20 @@ of `sql._decimals`, because a formula repeats its parameters, and `bulk_update` 
 
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.core.exceptions import EmptyResultSet
 from django.db import models
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import expressions, lookups
 from django.db.models.sql import compiler
 
 from quorate.django.db import expressions as trees
 from quorate.sql import _decimal_formulas as formulas
 from quorate.sql import _decimals
+
+if TYPE_CHECKING:
+    from quorate.django.db.base import DatabaseWrapper
 
 _FROM_BELOW: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.GreaterThan, lookups.GreaterThanOrEqual)
 _FROM_ABOVE: Final = (lookups.Exact, lookups.In, lookups.Range, lookups.LessThan, lookups.LessThanOrEqual)
@@ -51,10 +55,17 @@ def _padded(places: int, value: Decimal | None, *_: object, is_declared: bool) -
 class SQLCompiler(compiler.SQLCompiler):
     """See the module."""
 
+    connection: "DatabaseWrapper"
+
+    @property
+    def _is_query(self) -> bool:
+        """Whether it is not the definition of an index or a constraint."""
+        return bool(self.query.alias_cols)  # type: ignore[attr-defined]  # not in the stubs
+
     def compile(self, node: Any) -> Any:
         """Return the text and the parameters of an expression."""
         if type(node) is expressions.Col:
-            if isinstance(node.target, models.DurationField) and node.alias:
+            if isinstance(node.target, models.DurationField) and node.alias and node.target.column:
                 self.connection._durations.add((node.target.model._meta.db_table, node.target.column))
             return super().compile(node)
         if trees.is_indexed_operation(node):  # Django would add a cast, which no query has
@@ -92,7 +103,7 @@ class SQLCompiler(compiler.SQLCompiler):
             return formulas.Amount(formulas.Fragment(literal), formulas.Fragment(literal))
         if operation := trees.operation_of(node):
             left, right = self._operands(node)
-            if self.query.alias_cols and formulas.are_too_large(left, right):
+            if self._is_query and formulas.are_too_large(left, right):
                 return formulas.call(operation, left, right)
             if operation == "/":
                 return formulas.divide(left, right, has_end=trees.divides_evenly(node.rhs))
@@ -147,7 +158,7 @@ class SQLCompiler(compiler.SQLCompiler):
         node = lookup.lhs
         while type(node) is models.ExpressionWrapper:
             node = node.expression
-        if not trees.operation_of(node) or not self.query.alias_cols:
+        if not trees.operation_of(node) or not self._is_query:
             return None
         addition_count = trees.additions_in(node)
         bounds = lookup.rhs if isinstance(lookup.rhs, list | tuple) else [lookup.rhs]
@@ -173,8 +184,8 @@ class _StoredValueCompiler(SQLCompiler):
 
 
 class _StoredValue(models.Func):
-    def as_sqlite(self, outer: Any, connection: Any, **options: Any) -> Any:
-        return self.as_sql(_StoredValueCompiler(outer.query, connection, outer.using), connection, **options)
+    def as_sqlite(self, compiler: "compiler.SQLCompiler", connection: BaseDatabaseWrapper, **options: Any) -> Any:
+        return self.as_sql(_StoredValueCompiler(compiler.query, connection, compiler.using), connection, **options)
 
 
 def _fitted(field: Any, value: Any) -> Any:
@@ -197,10 +208,10 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
 class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
     """Rounds what it stores."""
 
-    def pre_sql_setup(self) -> None:
+    def pre_sql_setup(self) -> None:  # type: ignore[override]  # as in Django
         """Prepare the query."""
         super().pre_sql_setup()
-        self.query.values = [(field, model, _fitted(field, value)) for field, model, value in self.query.values]
+        self.query.values = [(field, model, _fitted(field, value)) for field, model, value in self.query.values]  # type: ignore[attr-defined]  # not in the stubs
 
 
 class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):

@@ -58,7 +58,7 @@ def literal_of(node: Any) -> str | None:
 
 def sum_in(node: Any) -> Any:
     """Return the sum or average of decimals that an expression or its window computes, or None."""
-    inner = node.source_expression if type(node) is models.Window else node
+    inner = node.get_source_expressions()[0] if type(node) is models.Window else node
     if type(inner) not in (models.Sum, models.Avg) or inner.extra.keys() & {"function", "template"}:
         return None
     return inner if are_decimals(node, inner.source_expressions[0]) else None

@@ -6,7 +6,7 @@ indexes and triggers that SQL has made, and fails if a view reads the table.
 
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from django.db import NotSupportedError, OperationalError, models, transaction
@@ -31,14 +31,20 @@ internals.require_overridden(internals.RebuildHooks, sqlite.DatabaseSchemaEditor
 def has_options_of_postgresql(constraint: Any) -> bool:
     """Return whether Django's own backend for SQLite leaves a unique constraint out."""
     return isinstance(constraint, models.UniqueConstraint) and bool(
-        constraint.deferrable or constraint.include or constraint.nulls_distinct is not None
+        constraint.deferrable or constraint.include or constraint.nulls_distinct is not None  # type: ignore[attr-defined]  # not in the stubs
     )
 
 
 class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
     """See the module."""
 
-    def unique_clause(self, usual: Callable[..., object], model: Any, fields: Any, name: str, **options: Any) -> object:
+    @property
+    def _survivors(self) -> set[tuple[str, str]]:
+        return self.connection._survivors  # type: ignore[attr-defined, no-any-return]  # its module imports this one
+
+    def unique_clause(
+        self, usual: Callable[..., object], model: type[models.Model], fields: Any, name: str, **options: Any
+    ) -> object:
         """Return the part of CREATE TABLE for a unique constraint, or None if it needs a statement."""
         if options.get("deferrable") or options.get("include") or options.get("nulls_distinct") is not None:
             self.deferred_sql.append(self.create_unique(model, fields, name, **options))
@@ -46,7 +52,7 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
         return usual(model, fields, name, **options)
 
     def unique_statement(
-        self, usual: Callable[..., Any], model: Any, fields: Any, name: str | None = None, **options: Any
+        self, usual: Callable[..., Any], model: type[models.Model], fields: Any, name: str | None = None, **options: Any
     ) -> Any:
         """Return the statement that creates a unique constraint."""
         deferrable, nulls_distinct, _ = (options.pop(key, None) for key in ("deferrable", "nulls_distinct", "include"))
@@ -65,26 +71,24 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
     def execute(self, sql: Any, params: Any = ()) -> None:
         """Run or collect a statement. The unique index of a deferrable constraint only checks the existing rows."""
         super().execute(sql, params)
-        if isinstance(sql, Statement) and "timing" in (parts := sql.parts):
-            name, key, is_deferred = (
-                strip_quotes(parts["name"]),
-                parts["key"],
-                parts["timing"] == models.Deferrable.DEFERRED,
-            )
+        parts: Mapping[str, object] = sql.parts if isinstance(sql, Statement) else {}
+        if "timing" in parts and isinstance(key := parts["key"], Columns):
+            name = strip_quotes(str(parts["name"]))
+            is_deferred = parts["timing"] == models.Deferrable.DEFERRED
             texts = deferred_keys.creation(
-                name, strip_quotes(key.table), key.columns, is_deferred=is_deferred, equals=parts["equals"]
+                name, strip_quotes(key.table), key.columns, is_deferred=is_deferred, equals=str(parts["equals"])
             )
             for text in (*deferred_keys.removal(name), *texts):
                 super().execute(text, None)
 
-    def add_constraint(self, model: Any, constraint: Any) -> None:
+    def add_constraint(self, model: type[models.Model], constraint: Any) -> None:
         """Add a constraint."""
         if has_options_of_postgresql(constraint):
             self.execute(constraint.create_sql(model, self), None)
         else:
             super().add_constraint(model, constraint)
 
-    def remove_constraint(self, model: Any, constraint: Any) -> None:
+    def remove_constraint(self, model: type[models.Model], constraint: Any) -> None:
         """Remove a constraint, which an earlier release may have left out."""
         if has_options_of_postgresql(constraint):
             name = self.quote_name(constraint.name)
@@ -96,7 +100,7 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
             if getattr(constraint, "opclasses", ()):  # its index has survived as one that the model does not know
                 self.execute(f"DROP INDEX IF EXISTS {self.quote_name(constraint.name)}", None)
 
-    def remove_field(self, model: Any, field: Any) -> None:
+    def remove_field(self, model: type[models.Model], field: Any) -> None:
         """Remove a field. SQLite cannot drop a column that an index or trigger uses, so that needs a rebuild."""
         try:
             super().remove_field(model, field)
@@ -104,13 +108,13 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
             users = [
                 f"error in {kind} {name} after drop column"
                 for kind, name, _ in self._made_by_sql(model)
-                if kind == "index" or (kind, folded(name)) in self.connection._survivors
+                if kind == "index" or (kind, folded(name)) in self._survivors
             ]
             if not str(error).startswith(tuple(users)):
                 raise
             self.remake_table(model, delete_field=field)
 
-    def _parts_of(self, model: Any) -> set[tuple[str, str]]:
+    def _parts_of(self, model: type[models.Model]) -> set[tuple[str, str]]:
         """Return kind and name of the indexes and triggers that are dropped with a table."""
         with self.connection.cursor() as cursor:
             query = "SELECT type, name FROM sqlite_schema WHERE tbl_name = %s COLLATE NOCASE"
@@ -119,7 +123,7 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
     def rebuild(
         self,
         usual: Callable[..., None],
-        model: Any,
+        model: type[models.Model],
         create_field: Any = None,
         delete_field: Any = None,
         alter_fields: Any = None,
@@ -145,20 +149,18 @@ class DatabaseSchemaEditor(internals.RebuildHooks, sqlite.DatabaseSchemaEditor):
                     _log.warning("the trigger %r is dropped with the column %r", name, delete_field.column)
                 self.execute(f"DROP {kind} IF EXISTS {self.quote_name(name)}", None)
             usual(model, create_field, delete_field, alter_fields)
-            survivors = self.connection._survivors | {
-                (kind, folded(name)) for kind, name, _ in kept if (kind, name) in own
-            }
+            survivors = self._survivors | {(kind, folded(name)) for kind, name, _ in kept if (kind, name) in own}
             for _, _, text in kept:
                 if _REMOVED not in text and not any(_ends_index(old, new, text) for old, new in alter_fields or ()):
                     self.execute(text, None)
-            self.connection._survivors = survivors
+            self._survivors.update(survivors)
 
-    def _rename(self, model: Any, renames: dict[str, str]) -> None:
+    def _rename(self, model: type[models.Model], renames: dict[str, str]) -> None:
         for pair in renames.items():
             table, old, new = map(self.quote_name, (model._meta.db_table, *pair))
             self.execute(f"ALTER TABLE {table} RENAME COLUMN {old} TO {new}", None)
 
-    def _made_by_sql(self, model: Any) -> list[tuple[str, str, str]]:
+    def _made_by_sql(self, model: type[models.Model]) -> list[tuple[str, str, str]]:
         """Return kind, name and SQL of all views and triggers, and of the table's indexes that Django does not make."""
         table = strip_quotes(model._meta.db_table).lower()
         known = {one.name for one in (*model._meta.indexes, *model._meta.constraints)}
@@ -188,7 +190,7 @@ def _with_equal_nulls(fields: Any, expressions: Any) -> Any:
     """Return the parts of an index in which NULL equals NULL, and no other value."""
     values = [one.get_source_expressions()[0] for one in expressions.get_source_expressions()] if expressions else []
     parts = []
-    for one in values or [models.expressions.Col(None, field) for field in fields]:
+    for one in values or [models.expressions.Col(None, field) for field in fields]:  # type: ignore[arg-type]  # None omits the table
         value = one.expression if isinstance(one, models.OrderBy) else one
         collation = getattr(value, "collation", None) or getattr(getattr(value, "target", None), "db_collation", None)
         for template in (f"ifnull(%(expressions)s, 0) COLLATE {collation or 'binary'}", "(%(expressions)s) IS NULL"):

@@ -2,14 +2,13 @@
 
 # ruff: noqa: D101, RUF012
 
-from typing import Any
-
 from django.db import migrations, models
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
 from quorate.services import tickets
 
 
-def _name_database(_apps: object, editor: Any) -> None:
+def _name_database(_apps: object, editor: BaseDatabaseSchemaEditor) -> None:
     """Give it its id now, so that every backup has it."""
     if editor.connection.display_name == "PostgreSQL":
         editor.execute(tickets.statements.CREATE_BINDING)

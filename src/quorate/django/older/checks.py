@@ -1,6 +1,6 @@
 """Tells the users of the older ENGINE what to change."""
 
-from typing import Any, Final
+from typing import Final
 
 from django.core import checks
 from django.db import connections
@@ -16,7 +16,7 @@ _HINT: Final = (
 )
 
 
-def check_engines(**_: object) -> list[Any]:
+def check_engines(**_: object) -> list[checks.CheckMessage]:
     """Return a message for each such database. A warning would fail `check --fail-level WARNING`."""
     aliases = [alias for alias, settings in connections.settings.items() if settings["ENGINE"] == "quorate.django"]
     return [checks.Info(_TEXT.format(alias), _HINT.format(alias), id="quorate.I001") for alias in aliases]

@@ -9,7 +9,7 @@ import importlib.util
 import ipaddress
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorate.django import internals
 from quorate.django.older.hstores import with_hstores
@@ -51,7 +51,14 @@ def _copy_of(name: str) -> Any:
     return module
 
 
-PostgresFeatures: Any = _copy_of("features").DatabaseFeatures
-PostgresOperations: Any = _copy_of("operations").DatabaseOperations
-PostgresSchemaEditor: Any = _copy_of("schema").DatabaseSchemaEditor
+if TYPE_CHECKING:
+    from django.db.backends.postgresql import features, operations, schema
+else:
+    features = _copy_of("features")
+    operations = _copy_of("operations")
+    schema = _copy_of("schema")
+
+PostgresFeatures = features.DatabaseFeatures
+PostgresOperations = operations.DatabaseOperations
+PostgresSchemaEditor = schema.DatabaseSchemaEditor
 internals.require_hooks(PostgresOperations, PostgresSchemaEditor)

@@ -60,7 +60,7 @@ class DatabaseIntrospection(DirectIntrospection):
         cursor.execute(f"PRAGMA table_info({self.connection.ops.quote_name(table_name)})")
         return [_field_of(_typed.ColumnDefinition(row[1])) for row in cursor.fetchall()]
 
-    def get_sequences(self, cursor: Any, table_name: str, table_fields: Any = ()) -> list[dict[str, str]]:
+    def get_sequences(self, cursor: Any, table_name: str, table_fields: Any = ()) -> "list[base._SequenceDict]":
         """Return the identities."""
         names = [one.name for one in self._table(table_name).columns if one.identity]
         return [{"name": f"{table_name}_{name}_seq", "table": table_name, "column": name} for name in names]
@@ -74,7 +74,7 @@ class DatabaseIntrospection(DirectIntrospection):
             if one.parent
         }
 
-    def get_constraints(self, cursor: Any, table_name: str) -> dict[str, dict[str, Any]]:
+    def get_constraints(self, cursor: Any, table_name: str) -> dict[str, dict[str, Any]]:  # type: ignore[override]  # the stubs misstate `options`
         """Return the constraints and indexes by their names."""
         table = self._table(table_name)
         return {one.name: _index_of(one) for one in table.indexes} | {

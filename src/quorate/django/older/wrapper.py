@@ -69,7 +69,7 @@ class DatabaseWrapper(TypedWrapper, internals.AutocommitHooks):
     transaction_mode: str | None = None
 
     @property
-    def vendor(self) -> str:
+    def vendor(self) -> str:  # type: ignore[override]  # nothing assigns it
         """The database for which the caller should write SQL.
 
         Django has one attribute for two questions. Its ORM asks which expressions to generate, and must choose those
@@ -131,7 +131,7 @@ class DatabaseWrapper(TypedWrapper, internals.AutocommitHooks):
         """Return False. Django's test tools ask this if the vendor is "sqlite"."""
         return False
 
-    def create_cursor(self, name: str | None = None) -> Any:
+    def create_cursor(self, name: str | None = None) -> OrmCursor:
         """Return a new cursor."""
         self.ensure_timezone()
         cursor: OrmCursor = self.connection.cursor(factory=OrmCursor)

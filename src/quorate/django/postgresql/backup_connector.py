@@ -17,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 import quorate.sql
 
 
-class SnapshotConnector(BaseDBConnector):
+class SnapshotConnector(BaseDBConnector):  # type: ignore[misc]  # that library is not installed
     """Its dump is the file of `quorate sql --export`."""
 
     extension = "sqlite3"

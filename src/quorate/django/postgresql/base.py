@@ -1,6 +1,7 @@
 """The ENGINE `quorate.django.postgresql`. Django loads a backend from the module with this name."""
 
 import enum
+from datetime import tzinfo
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
@@ -14,6 +15,7 @@ require_psycopg('"ENGINE": "quorate.django.postgresql"', ImproperlyConfigured)
 import psycopg
 from django.apps import apps
 from django.db.backends.postgresql import base as stock
+from django.db.backends.postgresql import features, introspection, operations, schema
 from django.utils.asyncio import async_unsafe
 from psycopg.adapt import AdaptersMap
 from psycopg.types.string import TextLoader
@@ -32,24 +34,26 @@ from quorate.sql.pgapi.cursor import PgClientCursor
 from quorate.sql.pgapi.options import SessionOptions, session_options
 from quorate.sql.pgapi.values import TimeDisplay
 
-internals.require_hooks(stock.DatabaseOperations, stock.DatabaseSchemaEditor)
+internals.require_hooks(operations.DatabaseOperations, schema.DatabaseSchemaEditor)
 
 
 class _Cursor(stock.CursorMixin, PgClientCursor):
-    time_label: Any = None
+    time_label: tzinfo | None = None
 
     def _time_display(self) -> TimeDisplay:
         return TimeDisplay(self.connection.settings.time_zone, is_relabelled=True, label=self.time_label)
 
 
-class DatabaseFeatures(TypedFeatures, stock.DatabaseFeatures):
+class DatabaseFeatures(TypedFeatures, features.DatabaseFeatures):
     """See `TypedFeatures`."""
 
     uses_server_side_binding = False
 
 
-class DatabaseOperations(TypedOperations, stock.DatabaseOperations):
+class DatabaseOperations(TypedOperations, operations.DatabaseOperations):
     """See `TypedOperations`."""
+
+    connection: "DatabaseWrapper"
 
     def compose_sql(self, sql: str, params: Any) -> str:
         """Return a statement with its values."""
@@ -57,8 +61,10 @@ class DatabaseOperations(TypedOperations, stock.DatabaseOperations):
             return str(cursor.mogrify(sql, params))
 
 
-class DatabaseSchemaEditor(TypedSchemaEditor, stock.DatabaseSchemaEditor):
+class DatabaseSchemaEditor(TypedSchemaEditor, schema.DatabaseSchemaEditor):
     """See `TypedSchemaEditor`."""
+
+    connection: "DatabaseWrapper"
 
     def quote_value(self, value: Any) -> str:
         """Return a literal that is compiled as the same parameter of a query is, so that indexes match queries."""
@@ -73,11 +79,13 @@ def _level_of(setting: Any) -> str:
     return parse_isolation(setting)
 
 
-class DatabaseIntrospection(DirectIntrospection, stock.DatabaseIntrospection):
+class DatabaseIntrospection(DirectIntrospection, introspection.DatabaseIntrospection):
     """Django's own queries on pg_catalog."""
 
+    connection: "DatabaseWrapper"
 
-class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):
+
+class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):  # type: ignore[misc]  # its client and creation are ours
     """A connection to a database in a cluster."""
 
     introspection_class = DatabaseIntrospection
@@ -118,7 +126,7 @@ class DatabaseWrapper(TypedWrapper, stock.DatabaseWrapper):
             settings = {name: value for name, value in settings.items() if name.lower() != "timezone"}
         return keywords | {"dialect": "postgresql", "settings": settings}
 
-    @async_unsafe  # type: ignore[untyped-decorator]
+    @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> PgConnection:
         """Open the database. All connections of a process share one client and one cache of pages."""
         adapters = AdaptersMap(psycopg.adapters)

@@ -3,7 +3,7 @@
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any, Final
 
 from django.db.backends.base.client import BaseDatabaseClient
@@ -24,7 +24,7 @@ class DatabaseClient(BaseDatabaseClient):
 
     @classmethod
     def settings_to_cmd_args_env(
-        cls, settings_dict: dict[str, Any], parameters: Sequence[str]
+        cls, settings_dict: dict[str, Any], parameters: Iterable[str]
     ) -> tuple[list[str], dict[str, str]]:
         """Return the command and its environment, which has the password, because all users can read arguments."""
         location = locate_database(settings_dict)
@@ -33,7 +33,7 @@ class DatabaseClient(BaseDatabaseClient):
         url = with_options(location.url_without(*_LOGIN), connection_options(settings_dict["NAME"]))
         return [sys.executable, "-P", "-m", "quorate", "sql", url, *parameters], login
 
-    def runshell(self, parameters: Sequence[str]) -> None:
+    def runshell(self, parameters: Iterable[str]) -> None:
         """Run the shell with the level and the timeouts of the project."""
         given, settings = self.connection.get_connection_params(), self.connection.settings_dict
         options = {key: parse_span(given[key], key) for key in _TIMEOUTS if given.get(key) is not None}

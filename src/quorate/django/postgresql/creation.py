@@ -12,6 +12,7 @@ import quorate.sql
 from quorate.api import connection_options
 from quorate.django import internals
 from quorate.django.cache import remove_caches
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.leftovers import remove_work
 from quorate.django.locations import (
     REAL_NAME,
@@ -41,6 +42,8 @@ def with_name(setting: str, name: str) -> str:
 
 class DatabaseCreation(internals.CreationHooks):
     """Creates, copies and removes the databases of the test runner."""
+
+    connection: ClusterWrapper
 
     @staticmethod
     def is_in_memory_db(_name: object) -> bool:
@@ -72,7 +75,7 @@ class DatabaseCreation(internals.CreationHooks):
             )
         return name
 
-    def test_db_signature(self) -> tuple[object, ...]:
+    def test_db_signature(self) -> tuple[str, str, str, str]:
         """Return what aliases of one database have in common, even if their engines or options differ."""
         parts = quorate.sql.parse_url(self._url_of(self.name_for_tests()))
         return parts.cluster, parts.directory, parts.keyspace, parts.name

@@ -5,11 +5,14 @@ from typing import Any
 from django.db.backends.base.introspection import BaseDatabaseIntrospection
 from django.db.backends.utils import strip_quotes
 
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.sql import _typed
 
 
 class DirectIntrospection(BaseDatabaseIntrospection):
     """Reads the schema of a typed connection without a statement."""
+
+    connection: ClusterWrapper
 
     def _catalog(self) -> _typed.Catalog:
         self.connection.ensure_connection()

@@ -4,16 +4,20 @@ import sqlite3
 from datetime import datetime
 from typing import Any
 
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.operations import BaseDatabaseOperations
-from django.db.models import DateTimeField
+from django.db.models import DateTimeField, Expression
 from django.db.models.sql.compiler import SQLInsertCompiler
 
 from quorate.django import internals
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.sql.pgapi.placeholders import with_values
 
 
 class TypedOperations(internals.OperationHooks):
     """See the module."""
+
+    connection: ClusterWrapper
 
     adapt_integerfield_value = BaseDatabaseOperations.adapt_integerfield_value
 
@@ -28,7 +32,7 @@ class TypedOperations(internals.OperationHooks):
         is_local = self.connection.settings_dict["TIME_ZONE"] and " AT TIME ZONE " not in sql
         return f"CAST({sql} AS timestamptz)" if is_local else sql
 
-    def get_db_converters(self, expression: Any) -> list[Any]:
+    def get_db_converters(self, expression: Expression) -> list[Any]:
         """Return what is applied to the results of an expression."""
         is_local = self.connection.settings_dict["TIME_ZONE"] and isinstance(expression.output_field, DateTimeField)
         return [_aware] if is_local else []
@@ -41,5 +45,5 @@ class TypedOperations(internals.OperationHooks):
             return sql
 
 
-def _aware(value: Any, _expression: Any, connection: Any) -> Any:
+def _aware(value: Any, _expression: Expression, connection: BaseDatabaseWrapper) -> Any:
     return value.replace(tzinfo=connection.timezone) if isinstance(value, datetime) and not value.tzinfo else value

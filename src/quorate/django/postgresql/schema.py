@@ -1,19 +1,27 @@
 """Migrations. The connection takes the definitions that Django writes for PostgreSQL."""
 
 from contextlib import ExitStack
-from typing import Any
+from types import TracebackType
+
+from django.db.models import Model
 
 from quorate.django import internals
 from quorate.django.db import deferred_keys
+from quorate.django.postgresql.wrappers import TypedWrapper
+from quorate.sql import _typed
 
 
 class TypedSchemaEditor(internals.SchemaHooks):
     """See the module."""
 
-    def __exit__(self, *failure: object) -> None:
+    connection: TypedWrapper
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
         """End the transaction in any case. Django leaves it open if a last step fails, and it would keep its locks."""
-        if failure[0] is not None:
-            super().__exit__(*failure)
+        if kind is not None:
+            super().__exit__(kind, error, trace)
             return
         with ExitStack() as stack:
             if self.atomic_migration:
@@ -21,7 +29,7 @@ class TypedSchemaEditor(internals.SchemaHooks):
             for statement in self.deferred_sql:
                 self.execute(statement, None)
 
-    def removal_of_old_unique(self, model: Any, name: str) -> str | None:
+    def removal_of_old_unique(self, model: type[Model], name: str) -> str | None:
         """`quorate.django.db` makes some constraints as indexes, and its earlier releases left some out."""
         table = self._table_of(model)
         if table is None or name in {one.name for one in table.constraints}:
@@ -29,10 +37,10 @@ class TypedSchemaEditor(internals.SchemaHooks):
         is_old = not table.is_typed or self.is_old_index(model, name)
         return "; ".join(deferred_keys.removal(name)) if is_old else None
 
-    def is_old_index(self, model: Any, name: str) -> bool:
+    def is_old_index(self, model: type[Model], name: str) -> bool:
         """Return whether that engine has made an index with a name, as it does for `unique_together`."""
         table = self._table_of(model)
         return table is not None and name in {one.name for one in table.indexes if not one.is_typed}
 
-    def _table_of(self, model: Any) -> Any:
+    def _table_of(self, model: type[Model]) -> _typed.TableDefinition | None:
         return None if self.collect_sql else self.connection.introspection.describe(model._meta.db_table)

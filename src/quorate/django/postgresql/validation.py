@@ -19,11 +19,15 @@ from django.core.exceptions import FieldDoesNotExist, FieldError
 from django.db import migrations, router
 from django.db.backends.base.validation import BaseDatabaseValidation
 from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.operations.base import Operation
+from django.db.models import Model
 
 import quorate.sql
 from quorate.api import open_sync
 from quorate.django import internals
+from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import _is_testing
+from quorate.django.postgresql.introspection import DirectIntrospection
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import split_at_placeholders
 from quorate.sqlcore import POSTGRESQL, split_script
@@ -55,7 +59,9 @@ def _is_asked() -> bool:
 class DatabaseValidation(BaseDatabaseValidation):
     """See the module."""
 
-    def check(self, **_: object) -> list[Any]:
+    connection: ClusterWrapper
+
+    def check(self, **_: object) -> list[checks.CheckMessage]:
         """Return all findings."""
         if not _is_asked():
             return []
@@ -69,11 +75,11 @@ class DatabaseValidation(BaseDatabaseValidation):
 
 
 class _Trial:
-    def __init__(self, connection: Any, scratch: Any) -> None:
+    def __init__(self, connection: ClusterWrapper, scratch: quorate.sql.Database) -> None:
         self._connection, self._scratch = connection, scratch
-        self._found: list[Any] = []
+        self._found: list[checks.CheckMessage] = []
 
-    def findings(self) -> list[Any]:
+    def findings(self) -> list[checks.CheckMessage]:
         connection, loader = self._connection, MigrationLoader(self._connection, ignore_no_migrations=True)
         steps = [(key, one) for key, node in sorted(loader.graph.nodes.items()) for one in _flat(node.operations)]
         for name in EXTENSION_TYPES:
@@ -135,7 +141,7 @@ class _Trial:
         if not field.is_relation:
             _typed.Reader(field.db_type(self._connection) or "text").type()
 
-    def _create(self, model: Any) -> None:
+    def _create(self, model: type[Model]) -> None:
         count, texts = len(self._found), []
         for field in model._meta.local_concrete_fields:
             with self._reporting(field, "E001"):
@@ -150,14 +156,14 @@ class _Trial:
         for text in texts:
             with self._reporting(model, "E001"):
                 self._run(text, "42704", "42P17")  # an unknown type or collation, and an index that cannot be stored
-        table = self._connection.introspection.describe(model._meta.db_table)
+        table = DirectIntrospection(self._connection).describe(model._meta.db_table)
         if table and table.kind == "table" and not any(one.is_typed for one in table.columns):
             hint = "Run `manage.py quorate_upgrade`."
             self._found.append(
                 checks.Warning("its table has the checks and indexes of SQLite", hint, model, "quorate.W003")
             )
 
-    def _statements_of(self, operation: Any) -> list[str]:
+    def _statements_of(self, operation: Operation) -> list[str]:
         editor = self._connection.schema_editor(collect_sql=True)
         if isinstance(operation, migrations.CreateModel):
             for _, field in operation.fields:
@@ -166,14 +172,14 @@ class _Trial:
             self._check_field(operation.field)
         elif isinstance(operation, migrations.RunSQL):
             internals.run_forward_sql(operation, editor)
-        elif hasattr(operation, "extension_exists"):
+        elif hasattr(operation, "extension_exists") and hasattr(operation, "name"):
             editor.execute(f"CREATE EXTENSION {editor.quote_name(operation.name)}")
         elif hasattr(operation, "create_collation"):
             operation.create_collation(editor)
         return list(editor.collected_sql)
 
 
-def _flat(operations: Iterable[Any]) -> Iterator[Any]:
+def _flat(operations: Iterable[Operation]) -> Iterator[Operation]:
     for one in operations:
         yield from _flat(one.database_operations) if isinstance(one, migrations.SeparateDatabaseAndState) else [one]
 

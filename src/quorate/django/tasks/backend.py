@@ -8,12 +8,20 @@ from typing import Any, Final
 import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.crypto import get_random_string
 
 from quorate.client import Transaction
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import Location, locate_service
-from quorate.django.tasks.framework import BaseTaskBackend, InvalidTask, TaskResultDoesNotExist, signals
+from quorate.django.tasks.framework import (
+    AnyResult,
+    AnyTask,
+    BaseTaskBackend,
+    InvalidTask,
+    TaskResultDoesNotExist,
+    signals,
+)
 from quorate.django.tasks.history import EndState, list_ended, position_of
 from quorate.django.tasks.records import (
     START_STORED_AFTER_S,
@@ -53,7 +61,7 @@ def _is_queue_name(name: object) -> bool:
     return isinstance(name, str) and 0 < len(name) <= _QUEUE_NAME_COUNT_MAX and name.isprintable() and "}" not in name
 
 
-def _open_transactions() -> list[Any]:
+def _open_transactions() -> list[BaseDatabaseWrapper]:
     """Return the connections of this thread that are in a transaction, the default one first."""
     found = [
         one
@@ -64,7 +72,7 @@ def _open_transactions() -> list[Any]:
     return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
 
 
-def new_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+def new_call(task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
     """Return a task with its arguments and a new id. Raise if a worker could not receive them."""
     find_task(task.module_path)
     exact: dict[str, str] = {}
@@ -76,7 +84,7 @@ def new_call(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         exact=exact,
         queue_name=task.queue_name,
         priority=int(task.priority),
-        run_after=task.run_after and task.run_after.timestamp(),
+        run_after=task.run_after.timestamp() if task.run_after else None,
         enqueued_at=time.time(),
     )
 
@@ -115,7 +123,7 @@ class QuorateBackend(BaseTaskBackend):
         """Where the queues are. The test runner changes it."""
         return locate_service(self.options["LOCATION"])
 
-    def validate_task(self, task: Any) -> None:
+    def validate_task(self, task: AnyTask) -> None:
         """Raise InvalidTask if this backend cannot run a task."""
         super().validate_task(task)
         if not _is_queue_name(task.queue_name):
@@ -124,7 +132,7 @@ class QuorateBackend(BaseTaskBackend):
                 f"got {task.queue_name!r}"
             )
 
-    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def enqueue(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> AnyResult:
         """Put a task. Inside a transaction, it is put if and when that commits."""
         call = self._call_of(task, args, kwargs)
         progress = Progress.of(call)
@@ -133,7 +141,7 @@ class QuorateBackend(BaseTaskBackend):
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
-    def _call_of(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def _call_of(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """Return the payload of a new job."""
         self.validate_task(task)
         return new_call(task, args, kwargs)
@@ -166,7 +174,7 @@ class QuorateBackend(BaseTaskBackend):
         else:
             queue().put(call, **options)
 
-    def get_result(self, result_id: str) -> Any:
+    def get_result(self, result_id: str) -> AnyResult:
         """Return the state of a task. Raise TaskResultDoesNotExist if it was never committed, or is no longer kept."""
         if (found := self._find_by_id(result_id)) is None:
             raise TaskResultDoesNotExist(result_id)

@@ -2,7 +2,7 @@
 
 import importlib
 from importlib.util import find_spec
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -18,13 +18,24 @@ def _package() -> str:
     raise ImproperlyConfigured("tasks need Django 6, or the package django-tasks: pip install django-tasks")
 
 
-_PACKAGE: Final = _package()
-_exceptions: Final = importlib.import_module(f"{_PACKAGE}.exceptions")
+if TYPE_CHECKING:
+    from django.tasks import base, signals, task_backends
+    from django.tasks.backends.base import BaseTaskBackend
+    from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+    from django.utils.json import normalize_json
 
-base: Final[Any] = importlib.import_module(f"{_PACKAGE}.base")
-signals: Final[Any] = importlib.import_module(f"{_PACKAGE}.signals")
-task_backends: Final[Any] = importlib.import_module(_PACKAGE).task_backends
-BaseTaskBackend: Any = importlib.import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend
-InvalidTask: Final[Any] = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError
-TaskResultDoesNotExist: Final[Any] = _exceptions.TaskResultDoesNotExist
-normalize_json: Final[Any] = base.normalize_json
+    AnyTask = base.Task[..., Any]
+    AnyResult = base.TaskResult[Any, Any]
+else:
+    _PACKAGE: Final = _package()
+    _exceptions: Final = importlib.import_module(f"{_PACKAGE}.exceptions")
+
+    base = importlib.import_module(f"{_PACKAGE}.base")
+    signals = importlib.import_module(f"{_PACKAGE}.signals")
+    task_backends = importlib.import_module(_PACKAGE).task_backends
+    BaseTaskBackend = importlib.import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend
+    InvalidTask = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError
+    TaskResultDoesNotExist = _exceptions.TaskResultDoesNotExist
+    normalize_json = base.normalize_json
+    AnyTask = base.Task
+    AnyResult = base.TaskResult

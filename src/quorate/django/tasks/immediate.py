@@ -5,8 +5,10 @@ import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from django.dispatch import Signal
+
 from quorate.django.tasks.backend import new_call
-from quorate.django.tasks.framework import BaseTaskBackend, base, signals
+from quorate.django.tasks.framework import AnyResult, AnyTask, BaseTaskBackend, base, signals
 from quorate.django.tasks.records import Progress, to_result
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.services import objects
@@ -18,7 +20,7 @@ class ImmediateBackend(BaseTaskBackend):
     supports_async_task = True
     supports_priority = True
 
-    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def enqueue(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> AnyResult:
         """Run a task once, and return its result. That has the exception of the task, if any."""
         self.validate_task(task)
         call = new_call(task, args, kwargs)
@@ -39,20 +41,20 @@ class ImmediateBackend(BaseTaskBackend):
             return self._finish(progress, "FAILED")
         return self._finish(progress, "SUCCESSFUL")
 
-    def _finish(self, progress: Progress, outcome: str) -> Any:
+    def _finish(self, progress: Progress, outcome: str) -> AnyResult:
         progress.outcome = outcome
         progress.finished_at = time.time()
         return self._announce(signals.task_finished, progress, outcome)
 
-    def _announce(self, signal: Any, progress: Progress, status: str) -> Any:
+    def _announce(self, signal: Signal, progress: Progress, status: str) -> AnyResult:
         result = to_result(progress, status, self.alias)
         signal.send(type(self), task_result=result)
         return result
 
 
-def _run(result: Any, exact: dict[str, str]) -> object:
+def _run(result: AnyResult, exact: dict[str, str]) -> object:
     task = result.task
-    context = [base.TaskContext(task_result=result)] if task.takes_context else []
+    context: list[object] = [base.TaskContext(task_result=result)] if task.takes_context else []
     args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
     kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
     return task.call(*context, *args, **kwargs)

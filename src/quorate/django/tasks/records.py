@@ -14,7 +14,7 @@ from django.utils.module_loading import import_string
 from quorate.client import Transaction
 from quorate.common import queue_messages
 from quorate.django import internals
-from quorate.django.tasks.framework import InvalidTask, base
+from quorate.django.tasks.framework import AnyResult, AnyTask, InvalidTask, base
 from quorate.django.tasks.history import EndedTask, EndState, entry_key, position_of
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.services import Queue, decode, objects
@@ -105,18 +105,18 @@ async def read_progress(queue: Queue, result_id: str) -> Progress | None:
     return msgspec.msgpack.decode(await queue.payloads.load(data, "the result of the task"), type=Progress)
 
 
-def encode_result(task: Any, value: object) -> bytes:
+def encode_result(task: AnyTask, value: object) -> bytes:
     """Return the result of a task for its receipt."""
     exact: dict[str, str] = {}
     return objects.encode_large([to_plain(task, RESULT, value, exact), exact], "the result")
 
 
-def decode_result(task: Any, data: bytes) -> object:
+def decode_result(task: AnyTask, data: bytes) -> object:
     """Return the result in a receipt."""
     return from_plain(task, RESULT, *decode(data, Any, "the result of the task"))
 
 
-def find_task(path: str) -> Any:
+def find_task(path: str) -> AnyTask:
     """Return the task with a dotted path. A payload cannot name any other function."""
     try:
         task = import_string(path)
@@ -131,13 +131,14 @@ def _to_datetime(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)
 
 
-def to_result(progress: Progress, status: str, backend: str) -> Any:
+def to_result(progress: Progress, status: str, backend: str) -> AnyResult:
     """Return a `TaskResult`."""
     call = progress.decoded_call()
     task = find_task(call.path)
-    options = {"priority": call.priority, "queue_name": call.queue_name, "run_after": _to_datetime(call.run_after)}
-    if task.backend != backend or any(getattr(task, name) != value for name, value in options.items()):
-        task = task.using(**options, backend=backend)
+    run_after = _to_datetime(call.run_after)
+    wanted = (backend, call.priority, call.queue_name, run_after)
+    if (task.backend, task.priority, task.queue_name, task.run_after) != wanted:
+        task = task.using(priority=call.priority, queue_name=call.queue_name, run_after=run_after, backend=backend)
     result = base.TaskResult(
         task=task,
         id=call.id,

@@ -202,7 +202,7 @@ class _Attempt:
         progress, exact = self._progress, self._job.payload.exact
         task = (result := to_result(progress, "RUNNING", self._backend.alias)).task
         signals.task_started.send(type(self._backend), task_result=result)
-        context = [base.TaskContext(task_result=result)] if task.takes_context else []
+        context: list[object] = [base.TaskContext(task_result=result)] if task.takes_context else []
         args = [from_plain(task, str(at), value, exact) for at, value in enumerate(result.args)]
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
         loop = on_shared_loop() if iscoroutinefunction(task.func) else contextlib.nullcontext()

@@ -7,7 +7,7 @@ from django.conf import settings
 
 from quorate.api import SyncJob
 from quorate.django.tasks.backend import QuorateBackend
-from quorate.django.tasks.framework import InvalidTask, signals
+from quorate.django.tasks.framework import AnyTask, InvalidTask, signals
 from quorate.django.tasks.records import Progress, find_task, to_result
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
@@ -41,7 +41,7 @@ def declare_schedules(app: App, backend: QuorateBackend, queue_names: list[str])
             raise UsageError(f"the schedule {name!r} of TASKS[{backend.alias!r}] is invalid: {cause}") from None
 
 
-def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: Any) -> None:
+def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: AnyTask) -> None:
     location = backend.location
     queue = app.queue(location.queue_name(task.queue_name))
     name = location.queue_name(name, prefix="schedule.")

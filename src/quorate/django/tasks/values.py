@@ -8,7 +8,7 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.django.tasks.framework import normalize_json
+from quorate.django.tasks.framework import AnyTask, normalize_json
 from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import BadPayload, UsageError
 from quorate.services import decode, decode_for_display, objects
@@ -53,7 +53,7 @@ def _without_subclasses(value: Any) -> Any:
     return value
 
 
-def to_plain(task: Any, place: str, value: object, exact: dict[str, str]) -> Any:
+def to_plain(task: AnyTask, place: str, value: object, exact: dict[str, str]) -> Any:
     """Return a value as plain JSON, and add it to `exact` if that is needed. Raise TypeError as Django does."""
     data = None
     if not _is_plain(value) and (kind := _kind_at(task.func, task.takes_context, place)) not in (Any, object):
@@ -69,7 +69,7 @@ def to_plain(task: Any, place: str, value: object, exact: dict[str, str]) -> Any
         raise
 
 
-def from_plain(task: Any, place: str, value: object, exact: dict[str, str]) -> Any:
+def from_plain(task: AnyTask, place: str, value: object, exact: dict[str, str]) -> Any:
     """Return what was given to `to_plain`."""
     if place not in exact:
         return value

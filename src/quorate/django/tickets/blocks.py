@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from django.db import InterfaceError, OperationalError, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.django.tickets.outbox import run_on
@@ -29,13 +30,15 @@ _IN_ERROR: Final = 3  # a transaction status of libpq
 class DjangoRows:
     """See `HandlerRows`. Only the thread of the handler uses it."""
 
-    def __init__(self, source: tickets.TicketSource, wrapper: Any, above: list[str], *, is_required: bool) -> None:
+    def __init__(
+        self, source: tickets.TicketSource, wrapper: BaseDatabaseWrapper, above: list[str], *, is_required: bool
+    ) -> None:
         self.source = source
         self.is_required = is_required
         self._wrapper = wrapper
         self._above = above
         self._driver: Any = None
-        self._block: Any = None
+        self._block: transaction.Atomic | None = None
         self._hooks: list[Any] = []
 
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
@@ -67,7 +70,7 @@ class DjangoRows:
             self._wrapper.check_constraints()
         for module in self._above:
             self.run(_PROMISE_COMMIT, module)
-        self._wrapper.close = lambda: None  # for `close_old_connections`
+        self._wrapper.close = lambda: None  # type: ignore[method-assign]  # for `close_old_connections`
 
     def prepare(self) -> None:
         """Refuse a transaction in which a statement has failed after the block."""
@@ -112,12 +115,14 @@ class DjangoRows:
         del function
 
 
-def is_in_transaction(wrapper: Any) -> bool:
+def is_in_transaction(wrapper: BaseDatabaseWrapper) -> bool:
     """Return whether a connection is in a block, or has turned autocommit off."""
     return bool(wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit))
 
 
-def block_on_postgresql(source: tickets.TicketSource, block: Any, above: list[str], *, is_required: bool) -> Any:
+def block_on_postgresql(
+    source: tickets.TicketSource, block: transaction.Atomic, above: list[str], *, is_required: bool
+) -> contextlib.AbstractContextManager[None]:
     """Return the context of a handler's block. `above` has the modules of the decorators above it."""
     wrapper = transaction.get_connection(block.using)
     duty = tickets.current_duty()

@@ -3,11 +3,13 @@
 from collections.abc import Callable
 from typing import Any
 
+from django.db.backends.base.base import BaseDatabaseWrapper
+
 from quorate.django import internals
 from quorate.services import tickets
 
 
-def run_on(wrapper: Any, statement: str, *parameters: object) -> tickets.Rows:
+def run_on(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) -> tickets.Rows:
     """Run a statement of ours. It is not among the queries that Django logs and tests count."""
     wrapper.validate_no_broken_transaction()
     wrapper.validate_thread_sharing()
@@ -25,7 +27,7 @@ def run_on(wrapper: Any, statement: str, *parameters: object) -> tickets.Rows:
 class DjangoOutbox(tickets.Outbox):
     """Django has no signal before a commit, so this wraps some methods of one DatabaseWrapper."""
 
-    def __init__(self, source: tickets.TicketSource, wrapper: Any) -> None:
+    def __init__(self, source: tickets.TicketSource, wrapper: BaseDatabaseWrapper) -> None:
         super().__init__(source)
         self._wrapper = wrapper
         internals.watch_transactions(

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.utils.module_loading import import_string
 
@@ -82,7 +83,7 @@ class DjangoSource(tickets.TicketSource):
         await location.count_groups(self.cluster()[0])
         return location.queue_name(name)
 
-    def is_enabled(self, wrapper: Any) -> bool:
+    def is_enabled(self, wrapper: BaseDatabaseWrapper) -> bool:
         """Return whether a connection can write tickets. A process that was started before `migrate` notices it."""
         if not self.is_postgresql:
             return False
@@ -112,9 +113,11 @@ class DjangoSource(tickets.TicketSource):
 
     def outbox_of(self, connection: object) -> DjangoOutbox | None:
         """See `TicketSource`. It accepts `django.db.connection`, which is a proxy."""
-        if getattr(connection, "alias", None) != self.alias or not self.is_enabled(connection):
+        if getattr(connection, "alias", None) != self.alias:
             return None
         wrapper = connection.cursor.__self__  # type: ignore[attr-defined]
+        if not self.is_enabled(wrapper):
+            return None
         outbox: DjangoOutbox | None = vars(wrapper).get("_ticket_outbox")
         if outbox is None:
             outbox = wrapper._ticket_outbox = DjangoOutbox(self, wrapper)
@@ -130,7 +133,7 @@ class _OwnConnection:
 
     def __init__(self, source: DjangoSource) -> None:
         self._source = source
-        self._wrapper: Any = None
+        self._wrapper: BaseDatabaseWrapper | None = None
 
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
         if self._wrapper is None:

@@ -1,10 +1,10 @@
 """The tickets of Django's tasks. The id of such a ticket is the random part of the id of the result."""
 
 import contextlib
-from typing import Any
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, Error, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.django.locations import Location, _is_testing, locate_project
@@ -18,12 +18,12 @@ def sources() -> list[DjangoSource]:
     return [one for one in tickets.registry.sources if isinstance(one, DjangoSource) and one.is_postgresql]
 
 
-def never_commits(blocks: list[Any]) -> bool:
+def never_commits(blocks: list[BaseDatabaseWrapper]) -> bool:
     """Return whether the first of some connections is in the transaction of a TestCase."""
     return bool(blocks) and internals.is_in_test_case(blocks[0])
 
 
-def outbox_for(location: Location, blocks: list[Any]) -> DjangoOutbox | None:
+def outbox_for(location: Location, blocks: list[BaseDatabaseWrapper]) -> DjangoOutbox | None:
     """Return where a task gets its ticket, given the connections that are in `atomic`; None if it gets none."""
     wrapper = blocks[0] if blocks else connections[DEFAULT_DB_ALIAS]
     if hasattr(wrapper, "_join"):  # its database is in a cluster

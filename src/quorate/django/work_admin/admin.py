@@ -7,9 +7,9 @@ from django.contrib import admin, messages
 from django.contrib.admin.models import CHANGE, LogEntry
 from django.contrib.contenttypes.models import ContentType
 from django.core.exceptions import BadRequest, PermissionDenied
-from django.http import HttpResponseRedirect
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
-from django.urls import path
+from django.urls import URLPattern, path
 from django.utils.http import urlencode
 
 from quorate.django.work_admin.models import Job, Run
@@ -22,27 +22,27 @@ _RETRY_S_MAX: Final = 5.0
 
 
 @admin.register(Job, Run)
-class WorkAdmin(admin.ModelAdmin):
+class WorkAdmin(admin.ModelAdmin):  # type: ignore[type-arg]  # it is generic only in the stubs
     """Register `Job` and `Run` with it on an admin site other than the default one."""
 
-    def get_urls(self) -> list[Any]:
+    def get_urls(self) -> list[URLPattern]:
         """Return only the page of the list. The other ones need a table."""
         name = f"{self.opts.app_label}_{self.opts.model_name}_changelist"
         return [path("", self.admin_site.admin_view(self._view), name=name)]
 
-    def _deny(self, _request: Any, _obj: object = None) -> bool:
+    def _deny(self, request: HttpRequest, obj: object = None) -> bool:
         return False
 
     has_add_permission = has_change_permission = has_delete_permission = _deny
 
-    def _may(self, request: Any, action: str) -> bool:
-        return bool(request.user.has_perm(f"{self.opts.app_label}.{action}_{self.opts.model_name}"))
+    def _may(self, request: HttpRequest, action: str) -> bool:
+        return bool(request.user.has_perm(f"{self.opts.app_label}.{action}_{self.opts.model_name}"))  # type: ignore[union-attr]  # the admin requires it
 
-    def _view(self, request: Any) -> Any:
+    def _view(self, request: HttpRequest) -> HttpResponse:
         if not self.has_view_permission(request):
             raise PermissionDenied
         context = {**self.admin_site.each_context(request), "opts": self.opts}
-        context["title"] = request.GET.get("in") or self.opts.verbose_name_plural.capitalize()
+        context["title"] = request.GET.get("in") or str(self.opts.verbose_name_plural).capitalize()
         try:
             source = JobSource() if self.model is Job else RunSource()
             if request.method != "POST":
@@ -58,7 +58,7 @@ class WorkAdmin(admin.ModelAdmin):
         request.current_app = self.admin_site.name
         return TemplateResponse(request, "quorate_work/page.html", context)
 
-    def _content(self, request: Any, source: JobSource | RunSource) -> dict[str, Any]:
+    def _content(self, request: HttpRequest, source: JobSource | RunSource) -> dict[str, Any]:
         place = request.GET.get("in", "")
         state = request.GET.get("state", "failed")
         after = request.GET.get("after")
@@ -79,7 +79,7 @@ class WorkAdmin(admin.ModelAdmin):
             return search | {"sections": source.search(word)}
         return search | _overview(source) | {"parts": list_schedules()}
 
-    def _details(self, request: Any, source: JobSource | RunSource, place: str, one_id: str) -> dict[str, Any]:
+    def _details(self, request: HttpRequest, source: JobSource | RunSource, place: str, one_id: str) -> dict[str, Any]:
         listed, parts = source.details(place, one_id)
         # A search finds a task in any place, and the id of a job is valid only in its own.
         target = "?" + urlencode({"in": place, "state": listed.state})
@@ -87,12 +87,18 @@ class WorkAdmin(admin.ModelAdmin):
         return table | {"title": place, "parts": parts, "target": target}
 
     def _table(
-        self, request: Any, source: JobSource | RunSource, place: str, state: str, rows: list[Listed], after: str | None
+        self,
+        request: HttpRequest,
+        source: JobSource | RunSource,
+        place: str,
+        state: str,
+        rows: list[Listed],
+        after: str | None,
     ) -> dict[str, Any]:
         actions = [name for name, states in source.actions if state in states and self._may(request, name)]
         return {"place": place, "subtitle": state, "rows": rows, "after": after, "actions": actions}
 
-    def _retry_all(self, request: Any, source: JobSource) -> dict[str, str]:
+    def _retry_all(self, request: HttpRequest, source: JobSource) -> dict[str, str]:
         """Retry the dead letters that match. If that takes long, return the fields of the form that continues it."""
         if not self._may(request, "retry"):
             raise PermissionDenied
@@ -114,7 +120,7 @@ class WorkAdmin(admin.ModelAdmin):
         self._report(request, "retry", done_count)
         return {}
 
-    def _act(self, request: Any, source: JobSource | RunSource) -> Any:
+    def _act(self, request: HttpRequest, source: JobSource | RunSource) -> HttpResponse:
         action, place, count = request.POST.get("action", ""), request.GET.get("in", ""), 0
         if action not in dict(source.actions) or not self._may(request, action):
             raise PermissionDenied
@@ -129,7 +135,7 @@ class WorkAdmin(admin.ModelAdmin):
         self._report(request, action, count)
         return HttpResponseRedirect(_list_url(request))
 
-    def _log(self, request: Any, place: str, which: str, action: str) -> None:
+    def _log(self, request: HttpRequest, place: str, which: str, action: str) -> None:
         LogEntry.objects.create(
             user_id=request.user.pk,
             content_type=ContentType.objects.get_for_model(self.model),
@@ -139,7 +145,7 @@ class WorkAdmin(admin.ModelAdmin):
             change_message=action,
         )
 
-    def _report(self, request: Any, action: str, count: int) -> None:
+    def _report(self, request: HttpRequest, action: str, count: int) -> None:
         noun = self.opts.verbose_name if count == 1 else self.opts.verbose_name_plural
         self.message_user(request, f"Asked to {action} {count} {noun}.", messages.INFO if count else messages.WARNING)
 
@@ -149,14 +155,14 @@ def _overview(source: JobSource | RunSource) -> dict[str, Any]:
     return {"counts": counts, "states": source.states}
 
 
-def _list_url(request: Any) -> str:
+def _list_url(request: HttpRequest) -> str:
     query = {"in": request.GET.get("in", ""), "state": request.GET.get("state", "failed")}
     if word := request.GET.get("q"):
         query["q"] = word
     return f"{request.path}?{urlencode(query)}"
 
 
-def _posted_count(request: Any, name: str) -> int:
+def _posted_count(request: HttpRequest, name: str) -> int:
     try:
         return int(request.POST.get(name, ""))
     except ValueError:

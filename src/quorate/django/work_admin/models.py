@@ -1,14 +1,12 @@
 """Models without tables. Django needs them for permissions, the index of the admin, and its log."""
 
-from typing import Any
-
 from django.db import models
 
 
-class _NoRows(models.Manager):
+class _NoRows(models.Manager[models.Model]):
     """Keeps commands that read all models, such as `dumpdata`, from looking for a table."""
 
-    def get_queryset(self) -> Any:
+    def get_queryset(self) -> models.QuerySet[models.Model]:
         return super().get_queryset().none()
 
 

@@ -54,7 +54,9 @@ class Fixtures:
         elif has_django():
             from django.db import connections
 
-            for location in [one.location for one in connections.all() if hasattr(one, "_join")]:
+            for location in [
+                one.location for one in connections.all() if hasattr(one, "_join") and hasattr(one, "location")
+            ]:
                 self.copy(location.client, location.name)
 
     def clients_at(self, place: str) -> list[object]:

@@ -161,9 +161,9 @@ def json_deserializer_of(dialect: object) -> Any:
     return _private(dialect, "_json_deserializer")
 
 
-def operands_of(operation: object) -> tuple[Any, ...]:
+def operands_of(operation: object) -> list[Any]:
     """Return the operands of an operation, which may have more than two."""
-    return tuple(_private(operation, "_flattened_operator_clauses"))
+    return list(_private(operation, "_flattened_operator_clauses"))
 
 
 def sort_keys_of(query: object) -> tuple[Any, ...]:

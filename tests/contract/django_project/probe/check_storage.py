@@ -48,6 +48,12 @@ class StorageTests(SimpleTestCase):
             with file.open():
                 self.assertEqual((list(file), file.size), ([b"a\n", b"b\n"], 4))
 
+    def test_a_file_is_opened_again_with_the_arguments_of_open(self):
+        file = self.storage.open(self.storage.save("latin", ContentFile(b"\xe9\r\n")))
+        file.close()
+        with file.open("r", -1, "latin-1", newline=""):
+            self.assertEqual(file.read(), "é\r\n")
+
     def test_modes_and_paths_mean_what_they_mean_on_disk(self):
         def outcome(call, *args):
             try:

@@ -4,12 +4,14 @@ from contextlib import ExitStack
 from typing import Any
 
 from django.apps import apps
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, IntegrityError, connections, models, router, transaction
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.executor import MigrationExecutor
 from django.db.models.functions import RowNumber
 from django.db.models.lookups import IsNull
 
+import quorate.sql
 from quorate.django import internals
 from quorate.django.column_types import hints_of
 from quorate.django.db import deferred_keys
@@ -23,7 +25,7 @@ class Command(BaseCommand):
 
     help = "Gives the tables of SQLite and quorate.django.db the types, checks and constraints of PostgreSQL."
 
-    def add_arguments(self, parser: Any) -> None:
+    def add_arguments(self, parser: CommandParser) -> None:
         """Declare the options."""
         parser.add_argument("--database", default=DEFAULT_DB_ALIAS, choices=tuple(connections), help="An alias.")
         parser.add_argument("--recompute", action="store_true", help="Allow generated fields to get other values.")
@@ -71,7 +73,7 @@ def _upgrade(connection: TypedWrapper, *, may_recompute: bool) -> list[str]:
         for table in tables.values():
             for column in table.columns:
                 if column.type.name == "timestamp" and not (column.is_typed or column.generated):
-                    _convert_local_times(editor, table, column.name)
+                    _convert_local_times(connection._database, editor, table, column.name)
         for model, part in parts:
             if isinstance(part, models.Index):
                 editor.add_index(model, part)
@@ -80,17 +82,23 @@ def _upgrade(connection: TypedWrapper, *, may_recompute: bool) -> list[str]:
     return sorted({*changed, *(tables[model].name for model, _ in parts)})
 
 
-def _add_constraint(editor: Any, model: Any, table: Any, constraint: Any) -> None:
+def _add_constraint(
+    editor: BaseDatabaseSchemaEditor,
+    model: type[models.Model],
+    table: _typed.TableDefinition,
+    constraint: models.BaseConstraint,
+) -> None:
     """Add a constraint of a model, or name a row that violates it."""
     alias = editor.connection.alias
     try:
         with transaction.atomic(alias):
             editor.add_constraint(model, constraint)
     except IntegrityError as cause:
-        rows = models.QuerySet(model, using=alias).order_by()
+        parts: list[Any]  # conditions, references and expressions have no common class
+        rows: models.QuerySet[models.Model] = models.QuerySet(model, using=alias).order_by()
         if isinstance(constraint, models.CheckConstraint):
             parts = [constraint.condition]
-            is_met = models.ExpressionWrapper(constraint.condition, models.BooleanField())
+            is_met = models.ExpressionWrapper(parts[0], models.BooleanField())
             rows = rows.alias(quorate_is_met=is_met).filter(quorate_is_met=False)
         elif isinstance(constraint, models.UniqueConstraint):
             parts = [*map(models.F, constraint.fields)]
@@ -110,7 +118,9 @@ def _add_constraint(editor: Any, model: Any, table: Any, constraint: Any) -> Non
         raise
 
 
-def _convert_local_times(editor: Any, table: Any, column: str) -> None:
+def _convert_local_times(
+    database: quorate.sql.Database, editor: BaseDatabaseSchemaEditor, table: _typed.TableDefinition, column: str
+) -> None:
     """Turn the times on the connection's clock into instants, also in the hours in which that clock is changed."""
     name = editor.quote_name(column)
     source = editor.quote_name(table.name)
@@ -118,7 +128,7 @@ def _convert_local_times(editor: Any, table: Any, column: str) -> None:
     if editor.connection.timezone is None:
         key_names = ", ".join(_typed.row_key(table))
         skipped = f"SELECT {name}, {key_names} FROM {source} WHERE CAST({instant} AS timestamp) <> {name} LIMIT 1"
-        for value, *key in editor.connection._database.execute(skipped).fetchall():
+        for value, *key in database.execute(skipped).fetchall():
             reason = f"has {value}, which does not exist in {editor.connection.timezone_name}"
             raise _typed.unfit_row(table, key, column, reason)
     else:
@@ -129,12 +139,14 @@ def _convert_local_times(editor: Any, table: Any, column: str) -> None:
     editor.execute(f"ALTER TABLE {source} ALTER COLUMN {name} TYPE timestamptz USING {instant}", None)
 
 
-def _renew_expressions(editor: Any, model: Any, table: Any) -> bool:
+def _renew_expressions(
+    editor: BaseDatabaseSchemaEditor, model: type[models.Model], table: _typed.TableDefinition
+) -> bool:
     """Replace the defaults and generations that have SQLite's meaning, and return whether there were any."""
     actions = []
     for field in model._meta.local_concrete_fields:
-        if (column := table.column(field.column)) and not column.is_typed:
-            if field.generated:
+        if field.column and (column := table.column(field.column)) and not column.is_typed:
+            if isinstance(field, models.GeneratedField):
                 actions.append((field.column, "EXPRESSION AS", *field.generated_sql(editor.connection)))
             elif column.default and field.db_default is not models.NOT_PROVIDED:
                 actions.append((field.column, "DEFAULT", *editor.db_default_sql(field)))
@@ -145,9 +157,12 @@ def _renew_expressions(editor: Any, model: Any, table: Any) -> bool:
     return bool(actions)
 
 
-def _without_old_parts(editor: Any, model: Any, table: Any) -> list[Any]:
+def _without_old_parts(
+    editor: BaseDatabaseSchemaEditor, model: type[models.Model], table: _typed.TableDefinition
+) -> list[Any]:
     """Remove the constraints and indexes that have SQLite's meaning. Return them, and those that were left out."""
-    existing, parts = {one.name: one for one in (*table.constraints, *table.indexes)}, []
+    existing = {one.name: one for one in table.constraints} | {one.name: one for one in table.indexes}
+    parts = []
     for part in (*model._meta.constraints, *model._meta.indexes):
         if (old := existing.get(part.name)) and not old.is_typed:
             (editor.remove_index if isinstance(part, models.Index) else editor.remove_constraint)(model, part)

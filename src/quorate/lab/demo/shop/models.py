@@ -21,6 +21,9 @@ class Account(models.Model):
 class Order(models.Model):
     """A purchase, under a number that the buyer chose."""
 
+    id: int
+    buyer_id: str
+    product_id: str
     number = models.IntegerField()
     buyer = models.ForeignKey(Account, models.PROTECT)
     product = models.ForeignKey(Product, models.PROTECT)

@@ -11,7 +11,7 @@ from quorate.services import workflows
 try:
     from django.tasks import task
 except ImportError:  # before Django 6
-    from django_tasks import task
+    from django_tasks import task  # type: ignore[no-redef]
 
 
 @task
