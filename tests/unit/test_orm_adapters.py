@@ -41,14 +41,14 @@ def printed(code, directory=None):
     return subprocess.check_output([sys.executable, "-c", code], cwd=directory, text=True, timeout=300).split()
 
 
-def test_only_the_oldest_names_inherit_from_the_backends_for_sqlite():
+def test_only_older_names_inherit_from_the_backends_for_sqlite():
     code = """
 for kind in classes:
     if any("sqlite" in one.__module__ for one in stock_bases(kind)):
         print(kind.__module__.removeprefix("quorate."))"""
     oldest = {"django.db.base", "django.db.schema", "sql.alchemy.older.dialect", "sql.alchemy.older.compilers"}
 
-    assert set(printed(CLASSES + code)) == oldest
+    assert set(printed(CLASSES + code)) == oldest | {"django.older.wrapper"}
 
 
 def test_one_module_for_each_orm_overrides_its_private_methods():

@@ -247,17 +247,11 @@ def set_return_value(result: object, value: object) -> None:
 # -- the older engines --------
 
 
-class AutocommitHooks(BaseDatabaseWrapper):
-    """For a connection with the interface of `sqlite3`."""
+class SavepointHooks:
+    """Allows savepoints outside of `atomic`, unlike Django's backend for SQLite."""
 
-    switch_autocommit: Callable[..., None]
-    begin_block: Callable[[], None]
-
-    def _set_autocommit(self, autocommit: bool) -> None:  # noqa: FBT001
-        self.switch_autocommit(is_on=autocommit)
-
-    def _start_transaction_under_autocommit(self) -> None:
-        self.begin_block()
+    def _savepoint_allowed(self) -> bool:
+        return bool(_private(BaseDatabaseWrapper, "_savepoint_allowed")(self))
 
 
 class RebuildHooks:

@@ -118,6 +118,8 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     transaction_mode: str | None
     init_commands: list[str]
+    # A block that begins by reading could not write once another one has committed. So blocks take turns.
+    _default_transaction_mode: str | None = "IMMEDIATE"
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -134,15 +136,16 @@ class DatabaseWrapper(ClusterWrapper, sqlite.DatabaseWrapper):
         """Return the keywords of `quorate.sql.open`."""
         params: dict[str, Any] = super().get_connection_params()
         del params["database"], params["uri"]
-        # A block that begins by reading could not write once another one has committed. So blocks take turns.
-        self.transaction_mode = self.transaction_mode or "IMMEDIATE"
+        self.transaction_mode = self.transaction_mode or self._default_transaction_mode
         try:
-            params = {"timeout": _TIMEOUT_S, **options_in(database_url(self.settings_dict)), **params}
-            if "isolation" in params:
-                raise UsageError('an isolation level needs "ENGINE": "quorate.django.postgresql"')
+            return self._keywords_of(options_in(database_url(self.settings_dict)), params)
         except UsageError as cause:
             raise ImproperlyConfigured(f"DATABASES[{self.alias!r}] is invalid: {cause}") from None
-        return params
+
+    def _keywords_of(self, in_url: dict[str, Any], given: dict[str, Any]) -> dict[str, Any]:
+        if "isolation" in in_url | given:
+            raise UsageError('an isolation level needs "ENGINE": "quorate.django.postgresql"')
+        return {"timeout": _TIMEOUT_S, **in_url, **given}
 
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:

@@ -9,10 +9,10 @@ from quorate.kernel.errors import UsageError
 
 _OWN: Final = ("factory", "init_command", "transaction_mode", "vendor")
 _OPTIONS: Final = sorted({*CONNECTION_OPTIONS, *_OWN} - {"autocommit", "dialect"})
-# They tune a driver's connections. Here all connections of a process share one client, which finds the leader itself.
+# They tune psycopg's connections. Here all connections of a process share one client, which finds the leader itself.
 _WITHOUT_EFFECT: Final = re.compile(
     r"(fallback_)?application_name|client_encoding|connect_timeout|keepalives\w*|load_balance_hosts|pool"
-    r"|prepare_threshold|server_side_binding|target_session_attrs|tcp_user_timeout|database|uri"
+    r"|prepare_threshold|server_side_binding|target_session_attrs|tcp_user_timeout"
 )
 _TIMEOUTS: Final = {
     "lock_timeout": "timeout",
@@ -43,15 +43,6 @@ def _server_settings(text: str) -> dict[str, Any]:
     return found
 
 
-def transaction_mode_of(setting: str | None) -> str | None:
-    """Return the word after BEGIN."""
-    if setting is None:
-        return None
-    if setting.upper() not in {"DEFERRED", "EXCLUSIVE", "IMMEDIATE"}:
-        raise UsageError(f"transaction_mode must be 'DEFERRED', 'EXCLUSIVE', 'IMMEDIATE' or None, got {setting!r}")
-    return setting.upper()
-
-
 def keywords_of(in_url: dict[str, Any], options: dict[str, Any], *, has_tls: bool) -> dict[str, Any]:
     """Return the keywords of `quorate.sql.open`."""
     given = {key: value for key, value in options.items() if not _WITHOUT_EFFECT.fullmatch(key)}
@@ -68,5 +59,4 @@ def keywords_of(in_url: dict[str, Any], options: dict[str, Any], *, has_tls: boo
     if len(levels) > 1:
         raise UsageError("isolation and isolation_level name different levels; give only one")
     isolation = levels.pop() if levels else in_url.get("isolation", "read committed")
-    fixed = {"dialect": "postgresql", "detect_types": 0, "check_same_thread": False}  # Django checks the thread itself
-    return in_url | given | fixed | {"isolation": isolation}
+    return in_url | given | {"isolation": isolation, "dialect": "postgresql", "detect_types": 0}
