@@ -20,6 +20,7 @@ from quorate.sqlcore.layout import (
     TAG_BYTES,
     Head,
     Layout,
+    LockNote,
     ReaderNote,
     Record,
     block_count,

@@ -4,6 +4,7 @@ The SQLite file is cut into blocks of 4 KiB, whatever its page size. A commit ha
 that it changes under the name (level, number, tag). So a name is never used for other bytes, even after a restore.
 
     head                    the current version
+    locks                   when LOCK TABLE has last kept readers from each table. It is optional
     origin                  for a copy: the version that it was made from. It is optional, and only informs operators
     page:NAME               level 0: a block; level 1: the tags of 256 blocks; level 2: the tags of 256 of those
                             level 3: a piece of a large row log. No version has it, so its own commit "replaces" it
@@ -24,7 +25,7 @@ from quorate.sqlcore.formats import MARKED_FORMATS
 T = TypeVar("T")
 
 FORMAT: Final = b"\x01"
-"""The first byte of records and notes of readers. That of a head is its `format`."""
+"""The first byte of records and notes. That of a head is its `format`."""
 PREFIX: Final = b"quorate:sql:"
 BLOCK_BYTES: Final = 4096
 HEADER_BYTES: Final = 100
@@ -88,6 +89,12 @@ class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
     sequence: int
 
 
+class LockNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Tables, each with the `wall_ms` of its last lock in the mode ACCESS EXCLUSIVE."""
+
+    times: dict[str, int]
+
+
 def encode(value: msgspec.Struct) -> bytes:
     """Return the stored form of a value."""
     return FORMAT + msgspec.msgpack.encode(value)
@@ -127,6 +134,7 @@ class Layout:
             raise UsageError(f"the name of a database must be 1 to 200 letters, digits or _.@+-, got {name!r}")
         self.prefix = PREFIX + b"{%b}:" % name.encode()
         self.head = self.prefix + b"head"
+        self.lock_note = self.prefix + b"locks"
         self.origin = self.prefix + b"origin"
         self.cleanup = cleanup_marker(self.prefix)
         self.pages = self.prefix + b"page:"

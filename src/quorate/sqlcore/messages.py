@@ -29,6 +29,8 @@ REFERENCES: Final = "\1"
 """After the name of a table: the group of the values in it that children refer to."""
 REMOVALS: Final = "\3"
 """After the name of a table: shared by the transactions that remove rows or unique values from it."""
+READERS: Final = "\4"
+"""After the name of a table: shared by its readers; see `sql/concurrent/read_locks.py`."""
 UNLISTED: Final = b"?"
 """After `Written.tag`: the commit may change anything, but the ids of the tables that are not among its keys continue.
 
@@ -68,7 +70,7 @@ def group_of(key: str) -> str:
 
 def table_of(key: str) -> str:
     """Return the table that a key belongs to."""
-    return group_of(key).rstrip(REFERENCES + REMOVALS)
+    return group_of(key).rstrip(REFERENCES + REMOVALS + READERS)
 
 
 def describe_key(key: str) -> str:

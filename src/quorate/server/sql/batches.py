@@ -173,12 +173,13 @@ class Batches:
             taken.append(self._waiting.popleft())
 
     def _has_valid_reads(self, request: messages.LockRequest, earlier: dict[OpenTransaction, messages.Written]) -> bool:
-        """Return whether no commit, also of this batch, has changed what a serializable transaction has read."""
+        """Return whether no commit, also of this batch, has changed the tables that a transaction relies on."""
         if not request.tables:
             return True
         pairs = ((table, one) for one in earlier.values() for table in request.tables)
         is_overtaken = any(table == messages.DATABASE or table in one.keys for table, one in pairs)
-        return not is_overtaken and self._heads.recent.changed_for(request) == {}
+        changed = self._heads.recent.changed_for(request)
+        return not is_overtaken and changed is not None and changed.keys().isdisjoint(request.tables)
 
     def check_invariants(self) -> None:
         """Assert that each waiting transaction will be committed once."""

@@ -136,15 +136,14 @@ class Branch:
 
     def lock(self, keys: messages.Keys) -> None:
         """Lock some tables, and see all commits that have ended."""
-        trail_count = len(self._locks.trail)
         if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
-            try:
-                self._locks.ask(messages.LockRequest(keys=missing))
-            except BaseException:
-                self._locks.release(trail_count)
-                raise
+            self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
         self.owned = dict.fromkeys(keys, self.applied) | self.owned
+
+    def tables_read_by(self, text: str, parameters: Any) -> list[str]:
+        """Return the tables of a query that other transactions know too."""
+        return list(filter(None, map(self.schema.stored_table, _sources(self._space.engine, text, parameters))))
 
     def tables_with_new_ids(self) -> messages.Keys:
         """Return the tables whose ids it may have restarted; DATABASE stands for all."""

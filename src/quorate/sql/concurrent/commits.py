@@ -77,6 +77,7 @@ def _announcement(tx: RowTransaction) -> messages.LockRequest:
         tx.lock_deferred()
     elif parts:
         request.keys = parts[0]
+    tx.unlocked.add_to(request, tx.locks.held)
     return request
 
 
@@ -139,6 +140,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
     tag, logs = pages.new_tag(), None
     if tx.branch is not None:
         if not tx.branch.is_uploaded:
+            tx.unlocked.confirm(tx.locks)
             check_references(tx)
         # Its rows are not announced, so that every open statement runs again, and sees the new schema.
         written = messages.Written(tx.branch.tables_with_new_ids(), {}, tag + messages.UNLISTED)
@@ -166,6 +168,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
 
 def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
+    tx.unlocked.confirm(tx.locks)
     tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({}, is_for_commit=True)
     assert branch is not None, "only a statement can use the turn instead"
     tx.orphans.check(bool)
@@ -190,6 +193,7 @@ def _move_to_current(tx: RowTransaction, tag: bytes) -> messages.LockAnswer:
         assert request.written is not None, "a commit is announced"
         request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
         answer = locks.ask(request)
+        tx.unlocked.check(answer.changed)
         results = tx.results_in_doubt(answer.changed) if tx.level == SERIALIZABLE else []
         if is_slow := sum(one.source.took_s for one in results if one.source) > _REPEAT_S_MAX:
             locks.release(trail_count)

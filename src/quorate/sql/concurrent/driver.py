@@ -25,11 +25,12 @@ from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
+from quorate.sql.concurrent.query_versions import show_alone, show_in, wait_on_branch
 from quorate.sql.concurrent.results import PART_COUNT, PendingRows
 from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
 from quorate.sql.concurrent.temporary_tables import are_independent
-from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.unlogged import (
     maybe_prepare_temporary,
     run_as_is,
@@ -308,14 +309,16 @@ class Driver:
     def _query(self, statement: Statement, parameters: Any, *, knows_tables: bool) -> Outcome:
         tx, space, text = self.tx, self.space, statement.text
         seen: SeenResult | None = None
+        known_text = text if knows_tables else ""
         if tx is None and statement.reads_content:
-            space.pin(current_head(space.session))
+            show_alone(space, self._holder_factory(), known_text, parameters)
             self._estimate_for(statement)
         elif tx is not None and tx.branch is not None:
             if statement.reads_content:
-                tx.maybe_lock_for(text if knows_tables else "", parameters if knows_tables else ())
+                tx.maybe_lock_for(known_text, parameters if knows_tables else ())
+                wait_on_branch(tx, tx.branch, known_text, parameters)
         elif tx is not None and not tx.has_turn and (statement.reads_content or tx.level != READ_COMMITTED):
-            self._show_for_query(tx, text if knows_tables else "", parameters)
+            show_in(tx, known_text, parameters)
             self._estimate_for(statement)
             if tx.level != READ_COMMITTED and statement.reads_content:
                 space.check_schema()
@@ -355,21 +358,6 @@ class Driver:
     def _estimate_for(self, statement: Statement) -> None:
         if self._estimates.want(statement.planned_tables, self.space.head, self.tx):
             self._estimates.refresh()
-
-    def _show_for_query(self, tx: RowTransaction, text: str, parameters: Any) -> None:
-        """A move replays the log, so a transaction that has one stays where it is while its tables are unchanged."""
-        space = self.space
-        if tx.level != READ_COMMITTED or not space.log or not text:
-            tx.show_current()
-            return
-        space.move(space.head)
-        try:
-            tables = space.plans.reads_of(space.engine, text, parameters).tables
-        except apsw.SQLError:  # it may be meant for a later schema
-            tables = (messages.DATABASE,)
-        answer = tx.locks.ask(messages.LockRequest(snapshot=space.head.tag, tables=tables))
-        if answer.head is not None:
-            space.move(tx.head_in(answer))
 
     def _alone(self, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
         tx = self._begin()
@@ -482,9 +470,11 @@ class Driver:
             tx.level = level
         self.level = level
 
+    def _holder_factory(self) -> Callable[[], LockHolder]:
+        return partial(LockHolder, self.space.session, self.clock, self.idle_timeout_s)
+
     def _begin(self) -> RowTransaction:
-        new_holder = partial(LockHolder, self.space.session, self.clock, self.idle_timeout_s)
-        self.tx = RowTransaction(self.space, self.level, self.calls, new_holder)
+        self.tx = RowTransaction(self.space, self.level, self.calls, self._holder_factory())
         return self.tx
 
     def _on_begin(self, control: Control) -> None:

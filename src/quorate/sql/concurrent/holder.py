@@ -103,6 +103,15 @@ class LockHolder(Attendee):
             self._presence.pages.cache.put(name, page)
         return answer
 
+    def ask_or_release(self, request: messages.LockRequest) -> messages.LockAnswer:
+        """Like `ask`, but after an error it has none of the new locks."""
+        trail_count = len(self.trail)
+        try:
+            return self.ask(request)
+        except BaseException:
+            self.release(trail_count)
+            raise
+
     def ask_packed(self, request: messages.LockRequest) -> messages.LockAnswer:
         """Like `ask`, but only the key of a new pack and the groups are added to `held`.
 
@@ -257,7 +266,8 @@ class LockHolder(Attendee):
                     return
                 guards = (key for key in answer.changed or () if "\0" in key or request.keys[key] == messages.LOCK)
                 is_overtaken = answer.changed is None or any(guards)  # a row, or a table of LOCK TABLE
-                if answer.sequence < self.held_at or (self.has_guards and is_overtaken):
+                has_stale_reads = any(key == messages.table_of(key) + messages.READERS for key in answer.changed or ())
+                if answer.sequence < self.held_at or (self.has_guards and is_overtaken) or has_stale_reads:
                     why = "its locks were lost, and another transaction or a restore has used its rows meanwhile"
                     raise not_serializable(why)
         except BaseException as cause:

@@ -1,16 +1,19 @@
 """The session of a connection that has an isolation level."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from quorate.common.sql_errors import OperationalError
 from quorate.sql.concurrent.options import DriverOptions
-from quorate.sql.databases.keys import Step
+from quorate.sql.databases.keys import Step, repeated
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sqlcore import (
     Changes,
     Head,
+    LockNote,
     View,
+    decode,
 )
 
 
@@ -24,6 +27,17 @@ class PinnedSession(Session):
     def __init__(self, runner: Runner, store: Store, timeout_s: float, options: DriverOptions) -> None:
         super().__init__(runner, store, timeout_s)
         self.options = options
+        # Whether its queries wait for LOCK TABLE, and `LockNote.times` as of the last head that it has read.
+        self.heeds_locks = False
+        self.lock_times: dict[str, int] = {}
+
+    async def _read_head(self) -> Head:
+        pages = self.store.pages
+        if not self.heeds_locks:
+            return await pages.read_head()
+        head, note = await repeated(pages.db, partial(pages.keys.get_many, [pages.layout.head, pages.layout.lock_note]))
+        self.lock_times = decode(note, LockNote).times if note else {}
+        return pages.to_head(head)
 
     def read_view(self) -> View:
         """See `Session`."""

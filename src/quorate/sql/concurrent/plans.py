@@ -50,6 +50,8 @@ class Plan:
     # Those that it may read or write, also in triggers and for foreign keys.
     tables: tuple[str, ...]
     columns: tuple[tuple[str, str | None], ...] = ()
+    # The table that it names after its verb, if that is a stored one.
+    changed_table: str = ""
     is_loggable: bool = True
     has_triggers: bool = False
     has_foreign_keys: bool = False
@@ -223,6 +225,7 @@ class Planner:
             plan.has_triggers, plan.is_loggable = True, tokens.name(place) in self.schema.entries
             return None
         table = self.schema.table(engine, name)
+        plan.changed_table = table.name
         if tokens[verb] == "delete":
             return table
         end = end_of_rows(tokens, place)

@@ -16,6 +16,7 @@ from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.orphans import Orphan, Orphans
 from quorate.sql.concurrent.packs import in_parts
+from quorate.sql.concurrent.read_locks import UnlockedReads
 from quorate.sql.concurrent.row_keys import add_referenced
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog
@@ -104,12 +105,14 @@ class RowTransaction:
     # The last check of a snapshot that stays.
     last_visit: Visit | None = None
     orphans: Orphans = field(init=False)
+    unlocked: UnlockedReads = field(init=False)
     # The number of ordinary locks after it has last packed them, and after it has last locked whole tables.
     _unpacked_count: int = 0
     _table_lock_count: int = 0
 
     def __post_init__(self) -> None:
         self.orphans = Orphans(self.space)
+        self.unlocked = UnlockedReads(self.space.session)
 
     @property
     def locks(self) -> LockHolder:
@@ -348,6 +351,7 @@ class RowTransaction:
             head = locks.wait_for_turn()
             if head.sequence != locks.held_at and locks.has_guards:
                 raise not_serializable("another transaction had the whole database first")
+            self.unlocked.check(None)
             space.finish_queries()
             space.reset()
             self.move_checking(head, self.results)

@@ -24,6 +24,7 @@ from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.packs import in_parts
+from quorate.sql.concurrent.read_locks import reader_keys
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.side_views import side_view
@@ -223,7 +224,7 @@ class LockingStatement:
         whole = dict.fromkeys(run.plan.locked_tables, messages.WRITE)
         for keys in chain(run.guards.get(_WAIT, ()), [whole]):
             large.lock(keys)
-        large.lock_changes(self._following(run))
+        large.lock_changes(self._following(run) | self._reading(run))
         for keys in obstacles:
             large.lock(keys)
         for keys in chain([whole], *run.guards.values()):
@@ -274,6 +275,10 @@ class LockingStatement:
         follow = self._following(run)
         if obstacles.latest or follow:
             merge(wanted[_WAIT], obstacles.latest | follow)
+        reading = self._reading(run, *wanted.values())
+        if reading:  # with the first request, so that they need none of their own
+            first = next(iter(wanted))
+            wanted[first] = reading | wanted[first]
         self._release_unwanted(wanted)
         if not self._maybe_lock(run, wanted):
             return None
@@ -283,6 +288,15 @@ class LockingStatement:
         uses = KeyUses()
         uses.add(written, deferred)
         return uses
+
+    def _reading(self, run: StatementRun, *wanted: messages.Keys) -> messages.Keys:
+        """Return the keys that make it wait for LOCK TABLE on the tables in which it locks no row."""
+        if not self._space.session.heeds_locks or run.is_decided_by_keys:
+            return {}
+        own = {run.plan.changed_table: messages.SHARE} if run.plan.changed_table else {}
+        keys = own | reader_keys(run.plan.tables, own, self._locks.held, *wanted)
+        self._kept |= keys
+        return keys
 
     def _release_unwanted(self, wanted: dict[messages.Patience, messages.Keys]) -> None:
         """Do not wait with the keys of earlier runs. A statement that runs often keeps them, and so comes to an end."""

@@ -67,7 +67,7 @@ class Keys(Protocol):
         """Return the current value of a key."""
 
     async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return values that are at least as recent as everything that this client has seen."""
+        """Return the current values of some keys, from one state of the keyspace."""
 
     async def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first keys and values of a span, from one state of the keyspace."""

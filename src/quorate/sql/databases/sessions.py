@@ -83,7 +83,10 @@ class Session:
         self.unconfirmed = None
         pages = self.store.pages
         run = self.runner.run if pages.keys.name else self.runner.run_direct  # the client of ranges needs the loop
-        return View(run(pages.read_head()))
+        return View(run(self._read_head()))
+
+    async def _read_head(self) -> Head:
+        return await self.store.pages.read_head()
 
     def deferred_view(self) -> View:
         """Like `read_view`, for a transaction that may write later. See `conflicts.py`."""

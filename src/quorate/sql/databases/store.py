@@ -41,6 +41,8 @@ class Store:
         self.typed_schemas: dict[object, Any] = {}
         # By table; see `concurrent/estimates.py`.
         self.estimates: dict[str, Any] = {}
+        # The times in the lock note whose holders are known to have ended; see `concurrent/read_locks.py`.
+        self.ended_locks: dict[str, int] = {}
         self.presence = Presence(self.pages, self.writers.grants)
         # All background work refers to the pages, and so keeps the store in the table of its client.
         self.pages.owner = self
@@ -72,7 +74,8 @@ class Store:
             changes.header = b""
             await self.writers.commit(ticket, changes)
         self.writers.end(ticket)
-        await repeated(self.pages.db, partial(self.pages.keys.write, Write(deletes=[self.pages.layout.origin])))
+        notes = [self.pages.layout.origin, self.pages.layout.lock_note]
+        await repeated(self.pages.db, partial(self.pages.keys.write, Write(deletes=notes)))
         for _ in range(3):  # another collector may be at work
             if not await repeated(self.pages.db, partial(self.collector.collect, 0)):
                 return

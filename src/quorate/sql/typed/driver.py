@@ -105,6 +105,7 @@ class TypedDriver:
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
         self._functions = driver.companion
+        driver.space.session.heeds_locks = True
         weak = weakref.proxy(self)
         self._shown_catalog = lambda: weak._shown().catalog
         self._advisory_locks = driver.companion.locks

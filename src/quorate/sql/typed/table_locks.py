@@ -2,6 +2,7 @@
 
 A key can only be shared or held alone, so each of PostgreSQL's modes takes the weakest keys that exclude all it must.
 Writers share the name of their table, and the writers of its children share that name with REFERENCES.
+For its readers, see `concurrent/read_locks.py`.
 """
 
 from collections.abc import Callable
@@ -29,7 +30,7 @@ _MODES: Final = {
     "share row exclusive": {_WRITERS: messages.LOCK},
     "share": {_WRITERS: messages.LOCK},
     "exclusive": {_WRITERS: messages.LOCK, messages.REFERENCES: messages.LOCK},
-    "access exclusive": {_WRITERS: messages.LOCK, messages.REFERENCES: messages.LOCK},
+    "access exclusive": {messages.READERS: messages.LOCK, _WRITERS: messages.LOCK, messages.REFERENCES: messages.LOCK},
 }
 
 
@@ -53,7 +54,11 @@ def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) 
     tables = [table for name in names for table in _tables_of(name, catalog)]
     keys = {table + ending: strength for table in tables for ending, strength in _MODES[mode].items()}
     driver.clock.start(is_schema_change=False)
-    driver.guarded(text, lambda: _take(tx, messages.LockRequest(keys=keys, patience=patience)))
+    request = messages.LockRequest(keys=keys, patience=patience)
+    if messages.READERS in _MODES[mode] and not all(tx.locks.held.get(key, 0) >= messages.LOCK for key in keys):
+        driver.guarded(text, lambda: _take_from_readers(tx, request, tables))
+    else:
+        driver.guarded(text, lambda: _take(tx, request))
 
 
 def lock_out_writers(tx: RowTransaction, table: str) -> None:
@@ -78,17 +83,26 @@ def _tables_of(name: str, catalog: Catalog) -> list[str]:
     return [one.name for one in relations_below(relation, catalog)]
 
 
+def _take_from_readers(tx: RowTransaction, request: messages.LockRequest, tables: list[str]) -> None:
+    if request.patience is messages.Patience.WAIT:
+        tx.unlocked.warn_readers(tables)
+    trail_count = len(tx.locks.trail)
+    _take(tx, request)
+    try:
+        if not tx.has_turn:
+            tx.unlocked.confirm(tx.locks)
+        tx.unlocked.announce_lock(tables)
+    except BaseException:
+        tx.locks.release(trail_count)
+        raise
+
+
 def _take(tx: RowTransaction, request: messages.LockRequest) -> None:
     if tx.has_turn:  # it has the whole database
         return
     locks = tx.locks
     keys = dict(request.keys)
-    trail_count = len(locks.trail)
-    try:
-        answer = locks.ask(request)
-    except BaseException:
-        locks.release(trail_count)
-        raise
+    answer = locks.ask_or_release(request)
     if answer.busy:
         raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
     locks.has_guards = True
