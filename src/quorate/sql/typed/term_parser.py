@@ -433,6 +433,8 @@ class TermParser(Reader, ABC):
         if self.word == "=>" or self.has(": ="):
             raise unsupported("an argument by its name", "give the arguments in their order")
         self.expect(")")
+        if name == "age" and len(call.arguments) == 1:
+            call.arguments.insert(0, nodes.Cast(FunctionCall("now", []), SqlType("date"), "current_date"))
         if name.startswith("jsonb_path_"):
             _leave_path_as_text(call.arguments)
         if name in ("nextval", "currval", "setval"):

@@ -13,3 +13,6 @@ SELECT * FROM shown, days, copied
 CREATE VIEW eastern AS SELECT at::date, at > '2024-01-02' AS late FROM visit
 RESET TIME ZONE
 SELECT * FROM eastern
+SET TIME ZONE 'Asia/Tokyo'
+SELECT age(current_date - 3), age(current_date - interval '5 hours'), age(date_trunc('day', now())), age(NULL::date)
+RESET TIME ZONE
