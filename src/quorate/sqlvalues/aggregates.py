@@ -5,12 +5,13 @@ import operator
 from array import array
 from collections import Counter, deque
 from collections.abc import Callable
+from decimal import Decimal
 from functools import reduce
 from typing import Any, Final, NamedTuple
 
 from quorate.sqlvalues.collations import equality_key
 from quorate.sqlvalues.decimal_math import numeric_sqrt
-from quorate.sqlvalues.decimals import EXACT, number, numeric_divide, rounded, scale_of
+from quorate.sqlvalues.decimals import EXACT, number, numeric_divide, printed, rounded, scale_of
 from quorate.sqlvalues.floats import checked, float4
 from quorate.sqlvalues.integers import RANGE_CHECKS
 from quorate.sqlvalues.intervals import Interval, interval_divide, read_interval
@@ -75,14 +76,19 @@ class _DecimalSquares(_DecimalSums):
         self.squares = EXACT.fma(EXACT.multiply(number(value), number(value)), sign, self.squares)
 
     def spread(self, lost_count: int, *, is_root: bool) -> str | None:
-        count = self.scales.total()
-        if count <= lost_count:
+        if self.scales.total() <= lost_count:
             return None
-        excess = EXACT.subtract(EXACT.multiply(self.squares, count), EXACT.multiply(self.total, self.total))
-        if not excess:
-            return "0"
-        variance = numeric_divide(rounded(excess, 2 * max(+self.scales)), str(count * (count - lost_count)))
-        return numeric_sqrt(variance, scale_of(variance)) if is_root else variance
+        squares = EXACT.quantize(self.squares, EXACT.scaleb(1, -2 * max(+self.scales)))
+        return decimal_spread(self.scales.total(), self.total, squares, lost_count, is_root=is_root)
+
+
+def decimal_spread(count: int, total: Decimal, squares: Decimal, lost_count: int, *, is_root: bool) -> str:
+    """Return a variance or its root. The sum of the squares has twice the largest scale of the numbers."""
+    excess = EXACT.subtract(EXACT.multiply(squares, count), EXACT.multiply(total, total))
+    if not excess:
+        return "0"
+    variance = numeric_divide(printed(EXACT.quantize(excess, squares)), str(count * (count - lost_count)))
+    return numeric_sqrt(variance, scale_of(variance)) if is_root else variance
 
 
 class _IntervalSums(Aggregate):

@@ -43,6 +43,11 @@ _PART: Final = re.compile(
     r"|(?P<amount>\d++\.?\d*+|\.\d++) *+(?P<unit>[a-z]*+))[\s,]*+",
     re.ASCII,
 )
+# The form of a positive difference of two times. It is read ten times as fast as the others.
+_USUAL: Final = re.compile(
+    r"(?:(\d{1,4}) years? )?(?:(\d\d?) mons? )?(?:(\d{1,9}) days? )?(\d\d):([0-5]\d):([0-5]\d)(?:\.(\d{1,6}))?",
+    re.ASCII,
+)
 _ISO: Final = re.compile(
     r"P(?=.)(?:{0}Y)?(?:{0}M)?(?:{0}W)?(?:{0}D)?(?:T(?:{0}H)?(?:{0}M)?(?:{0}S)?)?".format(r"(-?\d++\.?\d*+)"), re.ASCII
 )
@@ -124,6 +129,10 @@ def _part(match: re.Match[str], default_unit: str) -> tuple[list[str], Interval]
 @lru_cache(1024)
 def read_interval(text: str) -> Interval:
     """Read a form, or any other text of an interval."""
+    if usual := _USUAL.fullmatch(text):
+        years, months, days, hours, minutes, seconds, fraction = usual.groups("0")
+        whole = int(hours) * HOUR_US + int(minutes) * MINUTE_US + int(seconds) * SECOND_US
+        return Interval(12 * int(years) + int(months), int(days), whole + int(fraction.ljust(6, "0")))
     total = Interval()
     if iso := _ISO.fullmatch(text):
         for amount, unit in zip(iso.groups("0"), ("y", "mon", "w", "d", "h", "m", "s"), strict=True):

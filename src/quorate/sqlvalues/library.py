@@ -3,6 +3,7 @@
 import importlib
 from collections.abc import Callable
 from functools import cache, partial
+from types import MethodDescriptorType
 from typing import Any, Final
 
 import apsw
@@ -53,6 +54,7 @@ _MODULES: Final = (
     "terms",
     "catalog_types",
     "shortcuts",
+    "float_lists",
     "sort_keys",
     "arrays",
 )
@@ -61,6 +63,9 @@ for _module in _MODULES:
 
 
 def _guarded(given: Callable[..., Any], *, is_strict: bool) -> Callable[..., Any]:
+    if isinstance(given, MethodDescriptorType) and not is_strict:  # a wrapper would cost more than the method
+        return given
+
     def call(*arguments: Any) -> Any:
         if is_strict and None in arguments:
             return None

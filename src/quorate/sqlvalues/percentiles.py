@@ -3,6 +3,7 @@
 import itertools
 import json
 import math
+from functools import partial
 from typing import Any
 
 from quorate.sqlvalues.aggregates import Collector
@@ -59,8 +60,11 @@ class _Interpolation(_Percentile):
 @function("mode(element) -> element", role="aggregate", with_types=True)
 class _Mode(Collector):
     def value(self) -> Any:
-        groups = itertools.groupby(self.rows, lambda row: equality_key(collation_of(SqlType(row[0])), row[1]))
-        return max((list(group) for _, group in groups), key=len)[0][1] if self.rows else None
+        if not self.rows:
+            return None
+        key = partial(equality_key, collation_of(SqlType(self.rows[0][0])))
+        groups = itertools.groupby((value for _, value in self.rows), key)
+        return max((list(group) for _, group in groups), key=len)[0]
 
 
 for _name in ("percentile_disc", "percentile_cont", "mode"):

@@ -6,6 +6,7 @@ No schema stores these calls. A decimal's *units* are its digits without the poi
 import math
 import re
 import sqlite3
+from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -13,8 +14,11 @@ from functools import lru_cache, reduce
 from itertools import chain
 from typing import Final
 
+from quorate.sqlvalues.aggregates import decimal_spread
 from quorate.sqlvalues.decimals import EXACT, number, numeric_divide, printed
-from quorate.sqlvalues.intervals import Interval, read_interval
+from quorate.sqlvalues.integers import cut
+from quorate.sqlvalues.intervals import DAY_US, Interval, read_interval
+from quorate.sqlvalues.json_text import check_depth
 from quorate.sqlvalues.signatures import function
 from quorate.sqlvalues.times import EPOCH
 from quorate.sqlvalues.zones import to_local, to_utc, zone_named
@@ -78,6 +82,28 @@ def _avg_of_list(listed: str) -> str:
     return numeric_divide(_sum_of_list(listed), str(listed.count(",") + 1))
 
 
+@function(is_storable=False)
+def _spread_of_list(listed: str, lost_count: int, result: str) -> str | None:
+    count = listed.count(",") + 1
+    if count <= lost_count:
+        return None
+    total = squares = number(0)
+    for piece in _PIECE.finditer(listed):
+        repeats = Counter(piece[0].split(","))
+        values = list(map(number, repeats))
+        sums = list(map(EXACT.multiply, values, repeats.values()))
+        total = reduce(EXACT.add, sums, total)
+        squares = reduce(EXACT.add, map(EXACT.multiply, sums, values), squares)
+    return decimal_spread(count, total, squares, lost_count, is_root=result == "root")
+
+
+@function(is_storable=False)
+def _jsonb_of_items(listed: str) -> str:
+    text = f"[{listed}]"
+    check_depth(text)
+    return text
+
+
 @function(is_storable=False, is_strict=False)
 def _sum_of_halves(high: int | None, low: int, scale: int, corrections: str | None = None) -> str | None:
     if high is None:
@@ -94,6 +120,11 @@ def _interval_length(text: str) -> float:
 @function(is_storable=False)
 def _interval_of_sums(days: int, microseconds: int) -> str:
     return str(Interval().plus(Interval(0, days, microseconds), 1))
+
+
+@function(is_storable=False)
+def _interval_of_length(microseconds: int) -> str:
+    return str(Interval(0, *cut(microseconds, DAY_US)))
 
 
 def _shift(offset: timedelta) -> bytes:

@@ -213,6 +213,29 @@ def test_generated_terms_have_the_exact_outcome_in_each_row_and_clause(both, kin
     assert valid_count >= len(seeds) / 2
 
 
+REPORT_TERMS = """floor(p / i); ceil(q / p); ceiling(z / 7); trunc(w / h); trunc(p / q, 1); (p / 2)::int; floor(n / 0.3)
+p % q; mod(w, i); z % 0.000007; f::int2; f::int8; (p::float8)::int; date_part('epoch', t); date_part('epoch', m)
+extract(day FROM t - m); extract(hour FROM t - m); date_part('minute', m - t); extract(epoch FROM t - m) / 86400
+extract(year FROM age(t, m)); date_part('month', age(m, d)); extract(month FROM age('2033-03-31 01:00', m))
+to_char(t, 'Day, DD Month YY'); to_char(m, 'Dy Mon IYYY-IW'); to_char(d, 'Q')"""
+
+
+@pytest.mark.parametrize("term", re.split("; |\n", REPORT_TERMS))
+def test_terms_of_reports_have_the_exact_outcome_in_each_row(both, term):
+    for zone in sized(quick=["America/Sao_Paulo"], soak=["UTC", "Europe/Berlin"]):
+        both(f"SET TIME ZONE '{zone}'")
+        assert len(valid_ids(both, term)) > 20
+
+
+def test_aggregates_of_reports_have_the_exact_outcome(both):
+    aggregates = [f"{name}({one})" for name in ("stddev", "var_pop") for one in "pnb"]
+    aggregates += ["sum(f)", "avg(f)", "avg(1 / f) FILTER (WHERE f <> 0)", "min(t - m)", "jsonb_agg(j)", "corr(p, q)"]
+    aggregates += [f"percentile_cont($0.3) WITHIN GROUP (ORDER BY {one})" for one in "pfb"]
+    for aggregate in aggregates:
+        query = f"SELECT ({aggregate})::text FROM edges WHERE id BETWEEN ? AND ?"
+        assert len({both(query, first, first + first % 5) for first in range(0, ROW_COUNT + 1, 3)}) > 3, aggregate
+
+
 @pytest.mark.parametrize("assignment", ["p = p * $1.1", "q = n", "w = w * q", "n = p - i", "h = p", "u = s || s"])
 def test_an_update_stores_and_refuses_the_same_values(both, assignment):
     outcomes = set()

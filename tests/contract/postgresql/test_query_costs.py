@@ -24,6 +24,7 @@ CREATE INDEX ON keyed ((price * n)); CREATE INDEX ON keyed (extract(doy FROM day
 CREATE INDEX ON keyed ((id + 1)); CREATE INDEX ON keyed (at); CREATE INDEX ON keyed (wide); CREATE INDEX ON keyed (name);
 CREATE INDEX ON keyed ((weight * 2)); CREATE INDEX ON keyed ((data ->> 'none')); CREATE INDEX ON keyed (id) WHERE free * 2 < 1;
 CREATE INDEX ON keyed USING gin (tags); CREATE INDEX ON keyed USING gin (words);
+CREATE TABLE named AS SELECT name FROM sale; CREATE INDEX ON named (name);
 CREATE FUNCTION revenue() RETURNS numeric LANGUAGE sql AS 'SELECT sum(price * n) FROM sale';
 SET TIME ZONE 'Europe/Berlin'; ANALYZE
 """
@@ -52,6 +53,14 @@ SELECT name FROM sale ORDER BY name LIMIT 3
 SELECT length(string_agg(name, ',')), cardinality(array_agg(n)) FROM sale
 SELECT town, sum(price) FROM dear GROUP BY 1 ORDER BY 1
 SELECT sum(price * n) FROM keyed WHERE upper(name) LIKE '%A%' AND data ->> 'n' = '1'
+SELECT stddev(price), var_pop(n), variance(free) FILTER (WHERE n > 2), sum(weight / 7), avg(weight / 3) FROM sale
+SELECT n, percentile_cont(0.37) WITHIN GROUP (ORDER BY price) FILTER (WHERE id > 9) FROM sale GROUP BY 1 ORDER BY 1
+SELECT floor(price / 30) * 30, sum(ceil(wide / -7)), sum((price / n)::int), sum(price % 1) FROM sale GROUP BY 1 ORDER BY 1
+SELECT max(at - day::timestamptz), sum(extract(day FROM at - '2030-05-05'::timestamptz)) FROM sale
+SELECT sum(extract(year FROM age('2035-03-04', at))), sum(date_part('month', age('2040-01-31', day::timestamp))) FROM sale
+SELECT count(DISTINCT to_char(at, 'Dy, Mon YY')), sum(date_part('epoch', at)::int8 / 3600) FROM sale
+SELECT count(*) FILTER (WHERE name = 'a'), sum(CASE WHEN name IN ('a', 'b') THEN 1 END) FROM named
+SELECT md5(jsonb_agg(data ORDER BY id)::text) FROM sale
 SELECT revenue()
 UPDATE other SET price = price * 1.001, n = n + 0
 """
@@ -71,6 +80,7 @@ SELECT count(*) FROM sale WHERE (id, town) NOT IN (SELECT id, town FROM sale WHE
 SELECT count(*) FROM sale JOIN other ON lower(other.name) = lower(sale.name)
 SELECT count(*), count(other.id) FROM sale LEFT JOIN other ON lower(other.name) = sale.name AND other.n > 2
 SELECT count(*) FROM sale AS s, other AS o WHERE (s.name = o.same AND s.n = 2) OR (o.same = s.name AND o.price > 9)
+SELECT count(id) FROM generate_series(1, 300) AS s(k) LEFT JOIN sale ON id + n = k
 UPDATE other SET n = (SELECT max(n) FROM sale WHERE sale.name = same)
 DELETE FROM other WHERE NOT EXISTS (SELECT 1 FROM sale WHERE sale.name = same)
 DELETE FROM other USING sale WHERE sale.town = same

@@ -4,7 +4,7 @@ import marshal
 import re
 import sqlite3
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -136,6 +136,15 @@ class Spool:
             self._file.close()
 
     __del__ = _close
+
+
+def spooled(rows: Iterable[Any]) -> Iterable[Any]:
+    """Read all rows now, so that an error comes before the first one."""
+    if isinstance(rows, list):
+        return rows
+    spool = Spool()
+    spool.fill(iter(rows))
+    return spool
 
 
 def converted(

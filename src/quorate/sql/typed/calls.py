@@ -10,6 +10,7 @@ from quorate.sql.typed.bit_strings import BITS, refused_bits
 from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role, volatility_of
 from quorate.sql.typed.fast.aggregates import fast_aggregate
+from quorate.sql.typed.fast.float_aggregates import fast_float_aggregate, with_fast_casts
 from quorate.sql.typed.fast.keys import distinct_argument, window_keys
 from quorate.sql.typed.local_times import ZONE, local_call, printed
 from quorate.sql.typed.namespaces import Source
@@ -390,6 +391,10 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
         raise sql_error("42809", f"there is no aggregate or window function {name}")
     if call.is_distinct and not order and name.endswith("_agg") and arguments:  # PostgreSQL sorts to find duplicates
         order = f" ORDER BY {arguments[0].ordered} NULLS LAST"
+    if scope.unit.has_fast_forms and not call.is_distinct:
+        arguments = with_fast_casts(arguments, resolved(name, arguments)[1])
+        if fast := fast_float_aggregate(call, arguments, scope):
+            return fast
     return aggregated(name, arguments, is_distinct=call.is_distinct, order=order, over=over)
 
 

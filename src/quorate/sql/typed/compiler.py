@@ -36,6 +36,8 @@ class Compiled(NamedTuple):
     steps: StepPlan | None = None
     # See `Statement`.
     has_effects: bool = False
+    # See `fast/aggregates.py`.
+    has_lists: bool = False
 
 
 def compile_expression(
@@ -74,11 +76,13 @@ def compile_tree(
     effects: Effects | None = None,
     *,
     is_stored: bool = False,
+    allows_lists: bool = False,
 ) -> Compiled:
     """Compile a statement for parameters of some types. See `Unit`."""
     if isinstance(tree, nodes.Change) and tree.insert:
         raise unsupported("INSERT inside WITH in this place")
     unit = Unit(relations, compile_term, compile_query, types, values, tree=tree, is_stored=is_stored)
+    unit.allows_lists = allows_lists
     scope = Scope(unit, None, [Source.of(relation, name, name) for name, relation in (rows or {}).items()])
     for source in scope.sources:
         source.needs_name = True
@@ -132,6 +136,7 @@ def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
         unit.pinned,
         unit.facts.equalities,
         has_effects=_has_effects(unit),
+        has_lists=unit.has_lists,
     )
 
 

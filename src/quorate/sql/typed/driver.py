@@ -27,6 +27,7 @@ from quorate.sql.databases.errors import not_serializable
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.parameters import bindable
 from quorate.sql.dbapi.results import Outcome
+from quorate.sql.dbapi.rows import spooled
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
@@ -341,7 +342,9 @@ class TypedDriver:
                 schema.require_schemas(parsed)
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
-            if len(items) > 1 and (runs_alone or (prepared.routines and prepared.routines.has_several_steps)):
+            if len(items) > 1 and (
+                runs_alone or prepared.has_lists or (prepared.routines and prepared.routines.has_several_steps)
+            ):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             if prepared.ids:
@@ -352,6 +355,8 @@ class TypedDriver:
                     run = self._run_with_routines
                 given = (with_decimals(values, prepared.decimals) for _, values in items)
                 rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
+                if prepared.has_lists:  # a later group may fail too
+                    rows = spooled(rows)
                 if parsed.bindings is not None:
                     return Outcome(rows, cast("Any", prepared._typed_columns), count)
                 if type(items[0]) is StoredParameters or (self.gives_stored_rows and not self.driver.is_running):
@@ -370,6 +375,10 @@ class TypedDriver:
                 if isinstance(error, apsw.SQLError) and (is_doubtful or not may_be_stale):
                     raise
                 is_doubtful = True
+            except apsw.TooBigError:
+                if not prepared.has_lists:
+                    raise
+                parsed = parsed._replace(allows_lists=False)
             except NeedsTurnError:
                 if self.driver.is_running:  # the statement that has called the function begins again
                     raise

@@ -54,6 +54,8 @@ class Parsed(NamedTuple):
     analyzed: str = ""
     # The variables of the routine that it belongs to.
     bindings: Bindings | None = None
+    # See `fast/aggregates.py`.
+    allows_lists: bool = True
 
     @property
     def is_plain_insert(self) -> bool:
@@ -114,6 +116,7 @@ class Prepared:
         self.statement.shown = parsed.text
         self.statement.has_effects = compiled.has_effects
         self.order = compiled.order
+        self.has_lists = compiled.has_lists
         self._pinned = compiled.pinned
         self._equalities = compiled.equalities
         self.depends_on_values = bool(compiled.pinned or compiled.equalities)
@@ -232,15 +235,25 @@ class TypedSchema:
         self, parsed: Parsed, types: Sequence[SqlType | None], values: Sequence[Any]
     ) -> tuple[Compiled, RoutinePlan | None]:
         """Compile a statement."""
-        if parsed.bindings is not None or needs_routines(parsed.tree, self.catalog):
-            return compile_with_routines(parsed.tree, self, self.catalog, types, values, parsed.bindings)
-        return compile_tree(parsed.tree, self, types, values, effects=effects_of(parsed.tree, self.catalog)), None
+        tree = parsed.tree
+        routines = None
+        if parsed.bindings is not None or needs_routines(tree, self.catalog):
+            compiled, routines = compile_with_routines(
+                tree, self, self.catalog, types, values, parsed.bindings, allows_lists=parsed.allows_lists
+            )
+        else:
+            effects = effects_of(tree, self.catalog)
+            compiled = compile_tree(tree, self, types, values, effects=effects, allows_lists=parsed.allows_lists)
+        if compiled.has_lists and compiled.has_effects:  # it must not run twice
+            return self.compiled(parsed._replace(allows_lists=False), types, values)
+        return compiled, routines
 
     def prepared(
         self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        for one in (variants := self._statements.get(key := (parsed.text, types, zone, parsed.bindings), [])):
+        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists)
+        for one in (variants := self._statements.get(key, [])):
             if not one.depends_on_values or one.fits(values):
                 return one
         decided, decimals = decided_types(parsed.tree, self, types)

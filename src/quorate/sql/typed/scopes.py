@@ -125,6 +125,10 @@ class Unit:
     # See the package `fast`.
     has_fast_forms: bool = False
     sum_numbers: Iterator[int] = field(default_factory=count)
+    unsearched: set[int] | None = None
+    # See `fast/aggregates.py`.
+    allows_lists: bool = False
+    has_lists: bool = False
     # The query of each subquery or expanded view in FROM, and the columns of each SELECT, by the ids of their nodes.
     subqueries: dict[int, nodes.Query] = field(default_factory=dict)
     outputs: dict[int, list[Output]] = field(default_factory=dict)

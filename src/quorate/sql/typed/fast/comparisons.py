@@ -11,12 +11,15 @@ from quorate.sql.typed.fast.documents import compared_part
 from quorate.sql.typed.fast.natives import Native, derived, merged
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.operands import EQUALITIES, INTEGERS, Value, common_name, for_comparison
-from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.scopes import Scope, Unit
+from quorate.sql.typed.tree_search import walk
+from quorate.sqlcore import folded
 from quorate.sqlvalues import SqlType
 
 SWAPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 # Some forms of IN have an OR for each item.
 _CHAIN_LENGTH_MAX: Final = 30
+_HINTS: Final = ("likely", "unlikely", "likelihood")
 _ROUNDINGS: Final = {">": "ROUND_FLOOR", "<=": "ROUND_FLOOR", "<": "ROUND_CEILING", ">=": "ROUND_CEILING"}
 
 
@@ -52,7 +55,7 @@ def fast_comparison(term: nodes.Operation, scope: Scope) -> Native | None:
         return None
     values = [converted(one, SqlType(name), "implicit") for one in given]
     if name in EQUALITIES:
-        if operator in _ROUNDINGS or any(_needs_collation(one, operator, scope) for one in terms):
+        if operator in _ROUNDINGS or any(_needs_collation(one, term, scope) for one in terms):
             return None
         left, *others = map(_best, values)
         return Native(_test(f"{left} COLLATE {EQUALITIES[name]}", operator, others))
@@ -81,11 +84,23 @@ def fast_comparison(term: nodes.Operation, scope: Scope) -> Native | None:
     return None
 
 
-def _needs_collation(term: nodes.Term, operator: str, scope: Scope) -> bool:
+def _needs_collation(term: nodes.Term, test: nodes.Operation, scope: Scope) -> bool:
     native = scope.unit.facts.value(term).native
-    if operator in ("<>", "is not") and native and not native.index_terms:
-        return False
+    if native and native.is_indexed and not native.index_terms:
+        return test.name not in ("<>", "is not") and id(test) not in _unsearched(scope.unit)
     return may_be_indexed(term, scope)
+
+
+def _unsearched(unit: Unit) -> set[int]:
+    """Return the ids of the terms inside calls and CASE, for which SQLite searches no index."""
+    if unit.unsearched is None:
+        unit.unsearched = set()
+        for node in walk(unit.tree):
+            if isinstance(node, nodes.Case) or (
+                isinstance(node, nodes.FunctionCall) and folded(node.name) not in _HINTS
+            ):
+                unit.unsearched.update(map(id, walk(node, lambda one: isinstance(one, nodes.Query))))
+    return unit.unsearched
 
 
 def _is_fixed(term: nodes.Term, scope: Scope) -> bool:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.sql.typed.fast.natives import Native, Units, merged
-from quorate.sql.typed.fast.numbers import BOUNDS, is_beyond
+from quorate.sql.typed.fast.numbers import BOUNDS, ROUNDER, is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
 from quorate.sqlvalues import SqlType
 
@@ -14,12 +14,10 @@ _TEXT_BOUND: Final = 10**14
 # Far below the infinity of floats, which could turn into NULL.
 _BOUND_MAX: Final = 10**200
 _GUESSED_SCALE: Final = 6
-# The floats around it are the integers. So adding it rounds, in a third of the time of `round`.
-_ROUNDER: Final = 3 << 51
 
 
 def _nearest(sql: str, scale: int) -> str:
-    return f"(CAST({sql} * 1e{scale} + {_ROUNDER}.0 AS INTEGER) - {_ROUNDER})"
+    return f"(CAST({sql} * 1e{scale} + {ROUNDER}.0 AS INTEGER) - {ROUNDER})"
 
 
 def of_float(sql: str, precision: int, scale: int) -> Native:
@@ -99,6 +97,18 @@ def _addition(call: Application) -> Native | None:
         places = str(scale)
     doubts = merged([left.doubts, right.doubts])
     return of_units(Units(f"({left.sql} {call.name} {right.sql})", scale, places, left.bound + right.bound, doubts))
+
+
+@rule("% mod", "numeric numeric")
+def _remainder(call: Application) -> Native | None:
+    left, right = _operands(call)
+    scale = max(left.scale, right.scale)
+    if str(scale) not in (left.places, right.places):
+        return None
+    left = rescaled(left, scale)
+    right = rescaled(right, scale)
+    doubts = merged([left.all_doubts, right.all_doubts, (f"{right.sql} = 0",)])
+    return of_units(Units(f"({left.sql} % {right.sql})", scale, str(scale), right.bound, doubts))
 
 
 @rule("*", "numeric numeric")

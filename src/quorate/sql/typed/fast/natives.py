@@ -48,6 +48,8 @@ class Native(NamedTuple):
     seconds: str = ""
     # For the difference of two times: its length, without doubts. Its `quick` is the exact text.
     microseconds: str = ""
+    # For an age: its whole months, unless it has a doubt. Its `quick` is the exact text.
+    months: Units | None = None
     # For a local time or a date: the indexed column from which it comes.
     instant: str = ""
     # For a part of a document, also as text: the whole one, and the path for SQLite's operators.

@@ -6,6 +6,8 @@ from quorate.sql.typed.fast.natives import Native, derived
 from quorate.sql.typed.fast.rules import Application, rule
 
 BOUNDS: Final = {"int2": 2**15 - 1, "int4": 2**31 - 1, "int8": 2**63 - 1}
+# The floats around it are the integers. So adding it rounds, in a third of the time of `round`.
+ROUNDER: Final = 3 << 51
 _PAIRS: Final = [f"{name} {name}" for name in BOUNDS]
 
 
@@ -66,3 +68,10 @@ def _float_arithmetic(call: Application) -> Native:
 @rule("@ abs", "float4", "float8")
 def _float_absolute(call: Application) -> Native:
     return derived(f"(abs({call.operands[0].quick}) + 0.0)", call.operands)  # SQLite keeps the sign of a zero
+
+
+@rule("cast", *(f"float8 {name}" for name in BOUNDS))
+def _nearest_integer(call: Application) -> Native:
+    sql = call.operands[0].quick
+    bound = min(BOUNDS[call.result.name], 2**50)
+    return derived(f"(CAST({sql} + {ROUNDER}.0 AS INTEGER) - {ROUNDER})", call.operands, is_beyond(sql, bound))

@@ -9,9 +9,11 @@ from quorate.sql.typed.fast.numbers import is_beyond
 _DIVIDEND_MAX: Final = 10**14
 # The places of the quotients from about 0.0001 to 100,000,000.
 _USUAL_PLACES: Final = (12, 16, 20)
+# The long division computes each operand a dozen times. For a longer one, a call of Python costs less.
+_OPERAND_LENGTH_MAX: Final = 300
 
 
-def cut_quotient(dividend: Units, divisor: Units, scale: int) -> Native | None:
+def cut_quotient(dividend: Units, divisor: Units, scale: int, rounding: str) -> Native | None:
     """Return a quotient that is cut after some places, for a rounding to fewer.
 
     PostgreSQL first rounds it to at least 16 digits. That changes none of these places if the integer that is divided
@@ -23,6 +25,9 @@ def cut_quotient(dividend: Units, divisor: Units, scale: int) -> Native | None:
     left = rescaled(dividend, common)
     right = rescaled(divisor, common - scale)
     doubts = merged([left.all_doubts, right.all_doubts, (is_beyond(left.sql, _DIVIDEND_MAX), f"{right.sql} = 0")])
+    if rounding in ("floor", "ceil", "ceiling"):  # one more digit tells whether something was cut
+        sql = f"({left.sql} / {right.sql} * 10 + sign({left.sql} % {right.sql}) * sign({right.sql}))"
+        return of_units(Units(sql, scale + 1, str(scale + 1), 10 * _DIVIDEND_MAX + 1, doubts))
     return of_units(Units(f"({left.sql} / {right.sql})", scale, str(scale), _DIVIDEND_MAX, doubts))
 
 
@@ -31,11 +36,11 @@ def _leading_group(digits: str) -> tuple[str, str]:
     return f"(length({digits}) - 1) / 4", f"(substr({digits}, 1, (length({digits}) - 1) % 4 + 1) + 0)"
 
 
-def whole_quotient(dividend: Units, divisor: Units, exact: str) -> str:
+def whole_quotient(dividend: Units, divisor: Units, exact: str) -> str | None:
     """Return the text of a quotient with the places of `numeric_divide`, by a long division in two steps."""
     scale = max(dividend.scale, divisor.scale)
-    if scale > min(_USUAL_PLACES):
-        return exact
+    if scale > min(_USUAL_PLACES) or max(len(dividend.sql), len(divisor.sql)) > _OPERAND_LENGTH_MAX:
+        return None
     left = rescaled(dividend, scale)
     right = rescaled(divisor, scale)
     top = f"abs({left.sql})"

@@ -22,6 +22,7 @@ from quorate.sqlvalues import SIGNATURES, SqlType, library, same
 
 _COMPARISONS: Final = (*SWAPPED, "is", "is not", "in")
 _NUMERIC: Final = SqlType("numeric")
+_ROUNDINGS: Final = ("round", "trunc", "floor", "ceil", "ceiling")
 _LOGIC: Final = ("and", "or", "not", "is null", "is not null")
 
 
@@ -136,15 +137,20 @@ def _quotient(value: Value, operands: list[Value], unit: Unit) -> Value:
         return value
     exact = applied("/", [exactly(left), exactly(right)]).sql
     sql = whole_quotient(units_of(left.native, left.type), units_of(right.native, right.type), exact)
+    if sql is None:
+        return value
     return _with_native(value, completed(Native(sql), exact, [left.native, right.native]), unit)._replace(native=None)
 
 
 def _rounded_quotient(term: nodes.Term, value: Value, operands: list[Value], scope: Scope) -> Native | None:
+    rounding = "round"
     match term:
-        case nodes.FunctionCall("round", [nodes.Operation("/", sides), _]) if operands[1].native:
+        case nodes.FunctionCall("round" | "trunc" as rounding, [nodes.Operation("/", sides), _]) if operands[1].native:
             peek = operands[1].native.peek
             scale = peek and peek(int)
-        case nodes.FunctionCall("round", [nodes.Operation("/", sides)]):
+        case nodes.FunctionCall(rounding, [nodes.Operation("/", sides)]) if rounding in _ROUNDINGS:
+            scale = 0
+        case nodes.Cast(nodes.Operation("/", sides), SqlType("int2" | "int4" | "int8")):
             scale = 0
         case nodes.Cast(nodes.Operation("/", sides), SqlType("numeric", (_, scale))):
             pass
@@ -155,12 +161,12 @@ def _rounded_quotient(term: nodes.Term, value: Value, operands: list[Value], sco
     left, right = (converted(scope.unit.facts.value(one), _NUMERIC) for one in sides)
     if not (left.native and right.native) or (left.native.is_constant and right.native.is_constant):
         return None
-    cut = cut_quotient(units_of(left.native, left.type), units_of(right.native, right.type), scale + 1)
+    cut = cut_quotient(units_of(left.native, left.type), units_of(right.native, right.type), scale + 1, rounding)
     exact = applied("/", [exactly(left), exactly(right)]).sql
     operand = operands[0]._replace(native=completed(cut, exact, [left.native, right.native]))
     if isinstance(term, nodes.Cast):
         return _of_cast(value, operand)
-    return _of_call("round", value, [operand, *operands[1:]])
+    return _of_call(rounding, value, [operand, *operands[1:]])
 
 
 def _of_call(name: str, value: Value, operands: list[Value]) -> Native | None:

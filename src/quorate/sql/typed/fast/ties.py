@@ -116,7 +116,7 @@ def expression_lookups(sources: Sequence[Source], conditions: Sequence[nodes.Ter
     unit = scope.unit
     if (
         not unit.has_fast_forms
-        or len(unit.tables) < 2
+        or sum(len(one.sources) for one in scope.chain()) < 2
         or unit.has_locking_clause
         or unit.facts.has(conditions, IMMOVABLE)
     ):

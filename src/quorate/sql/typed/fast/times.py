@@ -1,9 +1,10 @@
 """Local times, and the fields and starts of dates."""
 
 import re
+from itertools import groupby
 from typing import Final
 
-from quorate.sql.typed.fast.decimals import of_units
+from quorate.sql.typed.fast.decimals import as_float, of_units
 from quorate.sql.typed.fast.natives import Native, Units, derived, merged, unless
 from quorate.sql.typed.fast.numbers import is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
@@ -36,7 +37,26 @@ _STARTS: Final = _DAY_STARTS | {
     "minute": "(substr({0}, 1, 16) || ':00')",
     "second": "substr({0}, 1, 19)",
 }
-_FORMATS: Final = {"YYYY": "%Y", "MM": "%m", "DD": "%d", "HH24": "%H", "MI": "%M", "SS": "%S"}
+_FIELDS_OF_LENGTH: Final = {
+    "day": f"({{}} / {intervals.DAY_US})",
+    "hour": f"({{}} / {intervals.HOUR_US} % 24)",
+    "minute": f"({{}} / {intervals.MINUTE_US} % 60)",
+}
+_FIELDS_OF_MONTHS: Final = {"year": "({} / 12)", "month": "({} % 12)"}
+_FORMATS: Final = {"YYYY": "%Y", "MM": "%m", "DD": "%d", "HH24": "%H", "MI": "%M", "SS": "%S", "IYYY": "%G", "IW": "%V"}
+_MONTH_NAMES: Final = (
+    "January  February March    April    May      June     July     August   SeptemberOctober  November December "
+)
+_DAY_NAMES: Final = "Monday   Tuesday  WednesdayThursday Friday   Saturday Sunday   "
+# The patterns of `to_char` that `strftime` lacks.
+_OTHER_FORMATS: Final = {
+    "YY": "substr({0}, 3, 2)",
+    "Q": f"({_DAY_FIELDS['quarter']})",
+    "Mon": f"substr('{_MONTH_NAMES}', substr({{0}}, 6, 2) * 9 - 8, 3)",
+    "Month": f"substr('{_MONTH_NAMES}', substr({{0}}, 6, 2) * 9 - 8, 9)",
+    "Dy": f"substr('{_DAY_NAMES}', strftime('%u', {{0}}) * 9 - 8, 3)",
+    "Day": f"substr('{_DAY_NAMES}', strftime('%u', {{0}}) * 9 - 8, 9)",
+}
 # From the years of `_is_far`, no shorter step leaves the years 1 to 9999.
 _STEP_DAYS_MAX: Final = 100_000
 
@@ -156,6 +176,8 @@ def _field(call: Application) -> Native | None:
         return of_units(Units(sql, 0, "0", 9999, time.doubts))
     if unit in _WITH_MICROSECONDS and call.name == "extract":
         return of_units(Units(_microseconds(time, unit), 6, "6", 10**18, time.doubts))
+    if unit == "epoch":
+        return derived(f"({_microseconds(time)} / 1e6)", [time], f"{time.seconds} NOT BETWEEN '1700-' AND '2250-'")
     return None
 
 
@@ -171,10 +193,28 @@ def _time_between(call: Application) -> Native:
     return Native(call.exact, microseconds=length)
 
 
-@rule("extract", "text interval")
-def _seconds_between(call: Application) -> Native | None:
-    length = call.operands[1].microseconds
-    return of_units(Units(length, 6, "6", 10**18)) if length and call.known(0, _unit) == "epoch" else None
+@rule("age", "timestamp timestamp", "timestamptz timestamptz")
+def _age(call: Application) -> Native:
+    """The last month is whole if the rest of the later time is not less."""
+    late, early = (_on_clock(call, place) for place in (0, 1))
+    last, first = (f"(substr({one.seconds}, 1, 4) * 12 + substr({one.seconds}, 6, 2))" for one in (late, early))
+    sql = f"({last} - {first} - (substr({late.quick}, 9) < substr({early.quick}, 9)))"
+    return Native(call.exact, months=Units(sql, 0, "0", 10**6, merged([late.doubts, early.doubts, (f"{sql} < 0",)])))
+
+
+@rule("extract date_part", "text interval")
+def _field_between(call: Application) -> Native | None:
+    span = call.operands[1]
+    unit = call.known(0, _unit)
+    if span.microseconds and unit == "epoch" and call.name == "extract":
+        return of_units(Units(span.microseconds, 6, "6", 10**18))
+    if span.microseconds and unit in _FIELDS_OF_LENGTH:
+        units = Units(_FIELDS_OF_LENGTH[unit].format(span.microseconds), 0, "0", 10**7)
+    elif span.months and unit in _FIELDS_OF_MONTHS:
+        units = span.months._replace(sql=_FIELDS_OF_MONTHS[unit].format(span.months.sql))
+    else:
+        return None
+    return of_units(units) if call.name == "extract" else as_float(units)
 
 
 @rule("-", "date date")
@@ -214,11 +254,17 @@ def _later_time(call: Application) -> Native | None:
 
 
 def _format_of(picture: str) -> str | None:
-    """Translate a picture of `to_char` that has only numbers with separators."""
-    parts = re.split(r"([-./: ]+)", picture)
-    if not all(one in _FORMATS for one in parts[::2]):
+    """Return a template for a picture of `to_char` that has only common patterns with separators."""
+    parts = re.split(r"([-./:, ]+)", picture)
+    if not all(one in _FORMATS or one in _OTHER_FORMATS for one in parts[::2]):
         return None
-    return "".join(_FORMATS.get(one, one) for one in parts)
+    pieces = []
+    for is_other, run in groupby(parts, _OTHER_FORMATS.__contains__):
+        if is_other:
+            pieces += [_OTHER_FORMATS[one] for one in run]
+        else:
+            pieces.append(f"strftime('{''.join(_FORMATS.get(one, one) for one in run)}', {{0}})")
+    return f"({' || '.join(pieces)} || '')"
 
 
 @rule("to_char", "timestamp text", "timestamptz text")
@@ -226,4 +272,4 @@ def _formatted(call: Application) -> Native | None:
     if (picture := call.known(1, _format_of)) is None:
         return None
     time = _on_clock(call, 0)
-    return derived(f"strftime('{picture}', {time.seconds})", [time])
+    return derived(picture.format(time.seconds), [time])

@@ -58,6 +58,8 @@ def compile_with_routines(
     types: Sequence[SqlType | None],
     values: Sequence[Any],
     bindings: Bindings | None,
+    *,
+    allows_lists: bool = False,
 ) -> tuple[Compiled, RoutinePlan]:
     """Like `compile_tree`. Only a statement inside a routine has bindings, and then it has no other parameters."""
     variables = bindings or Bindings()
@@ -67,6 +69,7 @@ def compile_with_routines(
     add_variables(variables, scope, marks)
     calls = FunctionCalls(tree, catalog, marks)
     scope.unit.functions = calls
+    scope.unit.allows_lists = allows_lists and isinstance(tree, nodes.Query)
     effects = effects_of(tree, catalog)
     compiled = compile_in(scope, tree, effects)
     write = None
