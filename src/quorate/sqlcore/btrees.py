@@ -88,8 +88,13 @@ def indexed_rowids(leaf: bytes) -> list[int]:
     """Return the rowids in a leaf of an index. Each is the last column of its entry."""
     rowids = []
     for at in cell_offsets(leaf):
-        size, start = varint(leaf, at)
-        if size <= _INDEX_LOCAL_BYTES_MAX and (width := _INTEGER_BYTES.get(leaf[start + varint(leaf, start)[0] - 1])):
+        size = leaf[at]
+        start = at + 1
+        header_bytes = leaf[start]
+        if size >= 128:  # otherwise both numbers have one byte
+            size, start = varint(leaf, at)
+            header_bytes = varint(leaf, start)[0]
+        if size <= _INDEX_LOCAL_BYTES_MAX and (width := _INTEGER_BYTES.get(leaf[start + header_bytes - 1])):
             rowids.append(int.from_bytes(leaf[start + size - width : start + size], signed=True))
     return rowids
 

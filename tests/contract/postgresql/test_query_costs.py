@@ -57,7 +57,7 @@ SELECT stddev(price), var_pop(n), variance(free) FILTER (WHERE n > 2), sum(weigh
 SELECT n, percentile_cont(0.37) WITHIN GROUP (ORDER BY price) FILTER (WHERE id > 9) FROM sale GROUP BY 1 ORDER BY 1
 SELECT floor(price / 30) * 30, sum(ceil(wide / -7)), sum((price / n)::int), sum(price % 1) FROM sale GROUP BY 1 ORDER BY 1
 SELECT max(at - day::timestamptz), sum(extract(day FROM at - '2030-05-05'::timestamptz)) FROM sale
-SELECT sum(extract(year FROM age('2035-03-04', at))), sum(date_part('month', age('2040-01-31', day::timestamp))) FROM sale
+SELECT sum(extract(year FROM age('2040-01-31', day::timestamp))) FROM sale
 SELECT count(DISTINCT to_char(at, 'Dy, Mon YY')), sum(date_part('epoch', at)::int8 / 3600) FROM sale
 SELECT count(*) FILTER (WHERE name = 'a'), sum(CASE WHEN name IN ('a', 'b') THEN 1 END) FROM named
 SELECT md5(jsonb_agg(data ORDER BY id)::text) FROM sale

@@ -53,7 +53,8 @@ class DiskCache:
     def write(self, blocks: dict[bytes, bytes]) -> None:
         """Store blocks by their names, if the disk has room."""
         with contextlib.suppress(OSError):
-            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if not self._path.exists():
+                self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with self._opened(os.O_WRONLY | os.O_CREAT) as file:
                 disk = os.fstatvfs(file)
                 if disk.f_bavail < disk.f_blocks * _FREE_SHARE_MIN:

@@ -1,7 +1,7 @@
 """Reads the head and the pages of one database, through a cache."""
 
 from collections.abc import Collection, Iterable, Iterator
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, islice
 from typing import Final
 
@@ -101,6 +101,10 @@ class Pages(BlockIndex):
     def _disk_for(self, head: Head) -> DiskCache | None:
         if head.size_bytes < self.cache.shared.size_bytes * _DISK_SHARE_MIN:
             return None
+        return self._disk
+
+    @cached_property
+    def _disk(self) -> DiskCache | None:
         return disk_cache_of(self.db, self.keys.name, self.layout.prefix)
 
     async def _load_through(self, disk: DiskCache, tags: dict[int, bytes]) -> dict[int, bytes]:

@@ -44,6 +44,7 @@ _SEARCHED_COUNT: Final = 3
 _UNREAD_SHARE_MAX: Final = 7 / 8
 _KEPT_SHARE: Final = 1 / 2
 _KEPT_SHARE_OF_LARGE_TREE: Final = 1 / 16
+_NO_ROWS: Final = (0, range(0))
 
 _Path = list[tuple[int, list[int], int]]
 """For each page above a block, from its parent to the root: its number, its children, and the child on the way."""
@@ -88,6 +89,8 @@ class ReadAhead:
         self._kept_share = _KEPT_SHARE
         # Unread blocks that were fetched beyond that share.
         self._passing: set[int] = set()
+        # The root and the rowids of the last leaf that a guess has found in the cache. Its next rows are often there.
+        self._cached_rows = _NO_ROWS
 
     def forget(self) -> None:
         """Note that a transaction has ended, so that the next one begins without guesses. Any thread may call it."""
@@ -101,6 +104,7 @@ class ReadAhead:
             self._fetched_count = 0
             self._kept_share = _KEPT_SHARE
             self._passing.clear()
+            self._cached_rows = _NO_ROWS
             self._next_search = _MISSES_PER_SEARCH
         if number in self._guesses:
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
@@ -180,8 +184,14 @@ class ReadAhead:
         return number if self._cached(number) is None else None
 
     def _missing_for_row(self, root: int, rowid: int) -> int | None:
+        if root == self._cached_rows[0] and rowid in self._cached_rows[1]:
+            return None
         number, page = self._descend(root, rowid)
-        return number if page is None else None
+        if page is None:
+            return number
+        if page[0] == btrees.TABLE_LEAF:
+            self._cached_rows = (root, btrees.rowid_span(page))
+        return None
 
     def _descend(self, number: int, rowid: int) -> tuple[int, bytes | None]:
         """Return the leaf of a row, or the first block on the way that is missing."""
@@ -330,7 +340,9 @@ class ReadAhead:
         path: _Path = []
         for _ in range(_DEPTH_MAX):
             stored = (number + 1).to_bytes(4)
-            pages = reversed(self._inner.items())
+            pages: Iterator[tuple[int, bytes]] = reversed(self._inner.items())
+            if own := self._inner.get(number):  # the inner pages of a tree have one kind
+                pages = (pair for pair in pages if pair[1][0] == own[0])
             parent = next((one for one, page in pages if stored in page and number in btrees.children(page)), None)
             if parent is None:
                 break
