@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 from types import SimpleNamespace
 
+import psutil
 import pytest
 import redis
 
@@ -55,6 +56,20 @@ def test_a_second_client_fetches_only_the_index_and_what_is_damaged(db, file):
     assert 2 < fetched_count(db) < 10
     file.unlink()
     assert fetched_count(db) > 250
+
+
+def test_scattered_reads_above_the_memory_seldom_open_the_file_and_leave_it_closed(db, file, monkeypatch):
+    fetched_count(db)
+    reader = Reader(db, "on-disk", 100_000)
+    reader.sql.execute("PRAGMA cache_size = 10")
+    reader.sql.execute("SELECT 1 FROM t WHERE rowid = 1").fetchall()
+    opened = []
+    monkeypatch.setattr(DiskCache, "reader", lambda own, make=DiskCache.reader: opened.append(1) or make(own))
+    scattered = "SELECT count(b.body) FROM t AS a JOIN t AS b ON b.rowid = a.rowid * 389 % 997 + 1"
+    assert reader.sql.execute(scattered).fetchall() == [(1_000,)]
+    assert len(opened) < 10
+    assert str(file) not in [one.path for one in psutil.Process().open_files()]
+    reader.sql.close()
 
 
 def test_another_history_from_the_same_version_gets_its_own_pages(db):

@@ -13,7 +13,9 @@ import contextlib
 import hashlib
 import os
 import stat
-from collections.abc import Iterator
+import weakref
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +32,22 @@ _SLOT_COUNT: Final = (1 << 30) // _SLOT_BYTES
 _FREE_SHARE_MIN: Final = 0.1
 
 
+class _PrivateFile:
+    """The file, open for at most one transaction, so that deleting it soon frees its space."""
+
+    def __init__(self, path: Path, flags: int) -> None:
+        self.number = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+        weakref.finalize(self, os.close, self.number)
+        status = os.fstat(self.number)
+        is_private = status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+        if not is_private or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
+            raise PermissionError(f"{path} is not a private file of this user")
+
+
+def no_block(_name: bytes) -> None:
+    """Stand for the reader of a missing cache."""
+
+
 class DiskCache:
     """The blocks of one owner. An error of the disk only makes them missing."""
 
@@ -40,40 +58,36 @@ class DiskCache:
 
     def read(self, names: list[bytes]) -> dict[bytes, bytes]:
         """Return those of some blocks that are stored."""
-        found = {}
-        with contextlib.suppress(OSError), self._opened(os.O_RDONLY) as file:
-            for name in names:
-                slot = os.pread(file, _SLOT_BYTES, self._offset(name))
-                checksum = slot[:_CHECKSUM_BYTES]
-                block = slot[_CHECKSUM_BYTES:]
-                if any(checksum) and checksum == self._checksum(name, block):
-                    found[name] = block
-        return found
+        read = self.reader()
+        return {name: block for name in names if (block := read(name)) is not None}
+
+    def reader(self) -> Callable[[bytes], bytes | None]:
+        """Return a function that gives a block by its name, or None. The file is open until that is dropped."""
+        try:
+            return partial(self._read_one, _PrivateFile(self._path, os.O_RDONLY))
+        except OSError:
+            return no_block
+
+    def _read_one(self, file: _PrivateFile, name: bytes) -> bytes | None:
+        try:
+            slot = os.pread(file.number, _SLOT_BYTES, self._offset(name))
+        except OSError:
+            return None
+        checksum = slot[:_CHECKSUM_BYTES]
+        block = slot[_CHECKSUM_BYTES:]
+        return block if any(checksum) and checksum == self._checksum(name, block) else None
 
     def write(self, blocks: dict[bytes, bytes]) -> None:
         """Store blocks by their names, if the disk has room."""
         with contextlib.suppress(OSError):
             if not self._path.exists():
                 self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with self._opened(os.O_WRONLY | os.O_CREAT) as file:
-                disk = os.fstatvfs(file)
-                if disk.f_bavail < disk.f_blocks * _FREE_SHARE_MIN:
-                    return
-                for name, block in blocks.items():
-                    os.pwrite(file, self._checksum(name, block) + block, self._offset(name))
-
-    @contextlib.contextmanager
-    def _opened(self, flags: int) -> Iterator[int]:
-        """Open the file for one use, so that deleting it frees its space at once."""
-        file = os.open(self._path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
-        try:
-            status = os.fstat(file)
-            is_private = status.st_uid == os.geteuid() and not status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
-            if not is_private or not stat.S_ISREG(status.st_mode) or status.st_nlink != 1:
-                raise PermissionError(f"{self._path} is not a private file of this user")
-            yield file
-        finally:
-            os.close(file)
+            file = _PrivateFile(self._path, os.O_WRONLY | os.O_CREAT)
+            disk = os.fstatvfs(file.number)
+            if disk.f_bavail < disk.f_blocks * _FREE_SHARE_MIN:
+                return
+            for name, block in blocks.items():
+                os.pwrite(file.number, self._checksum(name, block) + block, self._offset(name))
 
     def _offset(self, name: bytes) -> int:
         number = int.from_bytes(name[1:-TAG_BYTES])

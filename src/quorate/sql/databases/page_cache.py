@@ -30,6 +30,12 @@ class PageCache:
         # What SQLite holds besides, for each connection that holds much. See `engine_cache.py`.
         self.engine_bytes: dict[int, int] = {}
 
+    @property
+    def has_room(self) -> bool:
+        """Whether a new page would push out no other."""
+        count = self.size_bytes // BLOCK_BYTES
+        return len(self.latest) < count - count // _REPLACED_SHARE
+
     def trim(self) -> None:
         """Remove what exceeds the size."""
         count = self.size_bytes // BLOCK_BYTES

@@ -93,12 +93,13 @@ class Pages(BlockIndex):
             elif level == 1 and tags and (reach := min(reach_count, _REACH_COUNT_MAX)):
                 around = self._known_tags(head, 1, range(max(0, min(tags) - reach), min(tags) + reach))
                 others = (name for pair in around if self.cache.get(name := page_name(1, *pair)) is None)
-            elif level == 0 and (disk := self._disk_for(head)) is not None:
+            elif level == 0 and (disk := self.disk_for(head)) is not None:
                 return await self._load_through(disk, tags)
             found = await self.load(level, tags, others)
         return found
 
-    def _disk_for(self, head: Head) -> DiskCache | None:
+    def disk_for(self, head: Head) -> DiskCache | None:
+        """Return the cache on disk, if a version uses it."""
         if head.size_bytes < self.cache.shared.size_bytes * _DISK_SHARE_MIN:
             return None
         return self._disk

@@ -22,8 +22,20 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases.disk_cache import no_block
 from quorate.sql.databases.pages import Pages
-from quorate.sqlcore import BLOCK_BYTES, HEADER_BYTES, Head, block_count, btrees, page_bytes_of
+from quorate.sqlcore import (
+    BLOCK_BYTES,
+    HEADER_BYTES,
+    NO_TAG,
+    ZEROS,
+    Head,
+    block_count,
+    btrees,
+    find_tag,
+    page_bytes_of,
+    page_name,
+)
 
 _FETCHED_COUNT_MAX: Final = 480
 # Most transactions miss fewer blocks than this, and spend no time on guesses.
@@ -85,6 +97,8 @@ class ReadAhead:
         self._next_search = _MISSES_PER_SEARCH
         # SQLite's own cache hides the pages that lead to the misses. This asks the file to empty it.
         self.needs_all_reads = False
+        self._read_disk: Callable[[bytes], bytes | None] | None = None
+        self._disk_count = 0
         self._fetched_count = 0
         self._kept_share = _KEPT_SHARE
         # Unread blocks that were fetched beyond that share.
@@ -95,12 +109,14 @@ class ReadAhead:
     def forget(self) -> None:
         """Note that a transaction has ended, so that the next one begins without guesses. Any thread may call it."""
         self._has_ended = True
+        self._read_disk = None
 
     def block(self, head: Head, number: int) -> bytes:
         """Return a block of a version."""
         if self._has_ended or head is not self._head:
             self._head, self._has_ended, self._miss_count, self._overflow_count = head, False, 0, 0
             self._guesses, self._unread, self._misses_by_root = {}, {}, {}
+            self._disk_count = 0
             self._fetched_count = 0
             self._kept_share = _KEPT_SHARE
             self._passing.clear()
@@ -109,7 +125,7 @@ class ReadAhead:
         if number in self._guesses:
             with contextlib.suppress(HistoryCollected, *btrees.MALFORMED):
                 self._follow(self._guesses.pop(number))
-        block = self.pages.cached(head, number)
+        block = self._local(number)
         if number in self.pages.renewals.unread:
             self.pages.renewals.note_read(number, was_cached=block is not None)
         if block is None:
@@ -130,6 +146,27 @@ class ReadAhead:
         elif block[HEADER_BYTES] == btrees.TABLE_INNER:  # the root of the schema, which follows the file's header
             end = HEADER_BYTES + 12 + 2 * int.from_bytes(block[HEADER_BYTES + 3 : HEADER_BYTES + 5])
             _remember(self._inner, 0, block[HEADER_BYTES:end].ljust(end) + block[end:])
+        return block
+
+    def _local(self, number: int) -> bytes | None:
+        """Return a block from memory or from the disk. To read it there costs less than to guess it."""
+        cache = self.pages.cache
+        tag = find_tag(self._head, 0, number, cache.get)
+        if tag is None:
+            return None
+        if tag == NO_TAG:
+            return ZEROS
+        name = page_name(0, number, tag)
+        if block := cache.get(name):
+            return block
+        if (read := self._read_disk) is None:
+            disk = self.pages.disk_for(self._head)
+            read = self._read_disk = disk.reader() if disk else no_block
+        if block := read(name):
+            self._disk_count += 1
+            is_within_share = self._disk_count < self._capacity * _KEPT_SHARE_OF_LARGE_TREE
+            if is_within_share or cache.shared.has_room or block[0] in btrees.INNER:
+                cache.put(name, block)
         return block
 
     # -- fetching --------
