@@ -1,7 +1,7 @@
 """The rows of pg_proc for the functions of the library. Migrations ask whether one exists before they use it."""
 
-import re
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from functools import cache
 from typing import Final
 
@@ -13,37 +13,40 @@ from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, Row
 from quorate.sql.typed.type_oids import OidKind, assigned_oids, numbers_of
 from quorate.sqlvalues import EXTENSION_TYPES, SIGNATURES, SqlType, dumped
 
-# All of these match whole names. In PostgreSQL, the first ones are syntax.
-_HIDDEN: Final = r"current_(catalog|role)|user|(with_)?(subscript|array_slice)|json.*_op|pg_is_json|array_of.*"
+# These are lists of names with wildcards. In PostgreSQL, the first ones are syntax.
+_HIDDEN: Final = "current_catalog current_role user *subscript *array_slice json*_op pg_is_json array_of*"
 _OF_EXTENSIONS: Final = {
-    "pg_trgm": r".*similarity.*|(set|show)_limit",
-    "pgcrypto": r"digest|hmac|gen_random_bytes",
-    "unaccent": r"unaccent",
-    "uuid-ossp": r"uuid_generate.*",
+    "pg_trgm": "*similarity* set_limit show_limit",
+    "pgcrypto": "digest hmac gen_random_bytes",
+    "unaccent": "unaccent",
+    "uuid-ossp": "uuid_generate*",
 }
-_VOLATILE: Final = rf"pg_.*_size|pg_is_in_recovery|pg_partition_ancestors|{SEARCH_TRIGGER}"
-_STABLE: Final = (
-    r"(concat|convert_|current_|format|has_|jsonb?_build_|to_reg|ts_match_t|pg_(?!size_pretty)).*|(row_|array_)?to_jsonb?"
-    r"|.*(_description|(similarity|similarity_commutator)_op)|(statement|transaction)_timestamp|now|to_char|to_date"
-    r"|json_object_agg"
-    r"|array_to_string|get_current_ts_config|getdatabaseencoding|make_timestamptz|session_user|show_limit|unaccent|version"
-)
-# These match a name and its arguments: the forms that depend on the time zone or the search configuration.
-_STABLE_FORMS: Final = (
-    r"(date|date_part|date_trunc|extract|generate_series)\(.*timestamptz.*|to_timestamp\(text.*"
-    r"|(age|.*to_ts(query|vector))\(\w+\)|ts_headline\(text,tsquery.*"
-)
-_TAKING_NULL: Final = (
-    r"(array_(append|cat|positions?|prepend|remove|replace)|concat.*|format.*|jsonb?_build_.*|num_.*nulls|quote_nullable"
-    rf"|set_config|string_to_.*|{SEARCH_TRIGGER})\(.*|array_to_string\(.*,.*,.*|hstore\((.*,.*|record\))"
-)
+_VOLATILE: Final = f"pg_*_size pg_is_in_recovery pg_partition_ancestors {SEARCH_TRIGGER}"
+# A name with arguments stands for only those forms.
+_STABLE: Final = """
+    *_description *similarity_op *similarity_commutator_op array_to_json array_to_string concat* convert_* current_*
+    format* get_current_ts_config getdatabaseencoding has_* json*_build_* json_object_agg make_timestamptz now
+    pg_[!s]* row_to_json session_user show_limit statement_timestamp to_char to_date to_json* to_reg*
+    transaction_timestamp ts_match_t* unaccent version
+    date(timestamptz) date_part(*timestamptz) date_trunc(*timestamptz*)
+    extract(*timestamptz) generate_series(timestamptz*) to_timestamp(text*)
+    *to_tsquery(text) to_tsvector(text) to_tsvector(json*) ts_headline(text,tsquery*)
+"""
+_TAKING_NULL: Final = f"""
+    array_append array_cat array_position* array_prepend array_remove array_replace concat* format* json*_build_*
+    num_*nulls quote_nullable set_config string_to_* {SEARCH_TRIGGER} array_to_string(*,*,*) hstore(*,*) hstore(record)
+"""
+
+
+def _is_among(patterns: str, *names: str) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns.split() for name in names)
 
 
 def _forms() -> Iterator[tuple[str, tuple[str, ...], str, str]]:
     """Yield the name, the arguments, the result and the role of each."""
     for spelled, forms in SIGNATURES.items():
         name = spelled.removesuffix(" within group")
-        if name.isidentifier() and not re.fullmatch(_HIDDEN, name):
+        if name.isidentifier() and not _is_among(_HIDDEN, name):
             yield from ((name, one.arguments, one.result, one.role) for one in forms)
     # The compiler itself knows the others.
     yield from ((name, ("int4",) if name == "ntile" else (), kind.name, "window") for name, kind in RANKINGS.items())
@@ -60,14 +63,14 @@ def _type_oid(declared: str) -> int:
 
 
 def _volatility(name: str, heading: str) -> str:
-    if volatility_of(name) or re.fullmatch(_VOLATILE, name):
+    if volatility_of(name) or _is_among(_VOLATILE, name):
         return "v"
-    return "s" if re.fullmatch(_STABLE, name) or re.fullmatch(_STABLE_FORMS, heading) else "i"
+    return "s" if _is_among(_STABLE, name, heading) else "i"
 
 
 def _extension_of(name: str, types: tuple[str, ...]) -> str:
     found = [one for one in EXTENSION_TYPES if one in types or name.startswith(one)]
-    found += [one for one, pattern in _OF_EXTENSIONS.items() if re.fullmatch(pattern, name)]
+    found += [one for one, pattern in _OF_EXTENSIONS.items() if _is_among(pattern, name)]
     return found[0] if found else ""
 
 
@@ -81,7 +84,9 @@ def built_in_functions() -> list[tuple[str, Row]]:
     ]
     for heading, oid in assigned_oids(OidKind.BUILT_IN, forms).items():
         name, arguments, result, role = forms[heading]
-        takes_null = role == "aggregate" or (role == "window" and not arguments) or re.fullmatch(_TAKING_NULL, heading)
+        takes_null = (
+            role == "aggregate" or (role == "window" and not arguments) or _is_among(_TAKING_NULL, name, heading)
+        )
         row = {
             "oid": oid,
             "proname": name,

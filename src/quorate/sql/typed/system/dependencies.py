@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from quorate.sql.typed.routines.firing import condition_of
+from quorate.sql.typed.routines.fragments import expression
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import sequence_users
 from quorate.sql.typed.schema.texts import mentioned, type_places
@@ -168,7 +168,7 @@ def _of_constraints(objects: SchemaObjects, table: PgRelation) -> Iterator[Row]:
 def _of_triggers(objects: SchemaObjects, table: PgRelation) -> Iterator[Row]:
     for trigger in table.triggers:
         own = _Address("pg_trigger", objects.trigger_oids[trigger.key])
-        called = {trigger.function, *condition_of(trigger).calls}
+        called = {trigger.function, *expression(trigger.condition or "true").calls}
         functions = [_Address("pg_proc", oid) for oid, one in objects.functions.items() if folded(one.name) in called]
         yield from own.on(_AUTOMATIC, _part(table))
         yield from own.on(_NORMAL, *functions, *_columns(table, trigger.columns))

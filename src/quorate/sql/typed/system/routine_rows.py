@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.sql.typed.routines.firing import function_of
 from quorate.sql.typed.routines.model import ROW_EVENTS, FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.routines.sources import option_lines, trigger_source
 from quorate.sql.typed.schema.columns import relation_of
@@ -137,12 +136,13 @@ def _function_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
 def _triggers(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row]:
     objects = snapshot.objects
     for trigger in relation.triggers:
+        stored = objects.catalog.routines.functions.get(trigger.function)
         words = [trigger.timing, "row" if trigger.is_for_rows else "statement", *trigger.events]
         yield {
             "oid": objects.trigger_oids[trigger.key],
             "tgrelid": relation.oid,
             "tgname": trigger.name,
-            "tgfoid": snapshot.row("pg_proc", "proname", function_of(trigger, objects.catalog.routines).name)["oid"],
+            "tgfoid": snapshot.row("pg_proc", "proname", stored.name if stored else trigger.function)["oid"],
             "tgtype": sum(bit for word, bit in _TYPE_BITS.items() if word in words),
             "tgenabled": trigger.state,
             "tgconstraint": objects.constraint_oid(relation, trigger.name) if trigger.is_constraint else 0,
