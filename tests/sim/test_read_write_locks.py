@@ -71,6 +71,21 @@ def test_the_name_and_the_protected_key_may_be_in_ranges():
     run(main, keyspaces={"shop": Keyspace(Placement("range"), prefix="shop:")})
 
 
+def test_a_long_wait_attaches_only_one_key_to_the_holder():
+    """The commands of a holder have room for only four keys with a name of this length."""
+    name = "n" * 400
+
+    async def main(db):
+        async with db.write_lock(name) as held:
+            readers = asyncio.gather(*(db.read_lock(name, lease=1).acquire() for _ in range(3)))
+            await asyncio.sleep(5)
+            assert len([item async for item in db.scan()]) == 1
+            await db.execute("QUORATE.ATEND", name, held.fencing_token, "DEL", "k" * 1000)
+        await readers
+
+    run(main)
+
+
 def test_clients_beyond_the_places_keep_their_order(monkeypatch):
     monkeypatch.setattr(read_write_locks, "PLACE_COUNT", 2)
     assert run(lambda db: entry_times(db, "rrrwr")) == [0, 0, 1, 2, 3]
@@ -109,7 +124,7 @@ def test_a_former_holder_is_fenced(modes):
     run(main)
 
 
-@pytest.mark.parametrize("modes", ["xw", "rx"])
+@pytest.mark.parametrize("modes", ["xw", "xr", "wx", "rx"])
 def test_a_plain_lock_of_the_same_name_is_refused(modes):
     async def main(db):
         async with lock_of(db, modes[0]):

@@ -50,6 +50,7 @@ class _Setup(NamedTuple):
     node_count: int = 3
 
 
+# The adapters "redis" and "valkey" are left out, because their failover demotes the old primary across the partition.
 SETUPS: Final = {
     "quorate": _Setup(),
     "quorate-leaderless": _Setup(partial(RedisClient, database=CARTS_DATABASE), partial(QuorateSystem, has_carts=True)),
@@ -57,7 +58,6 @@ SETUPS: Final = {
     "etcd-serializable": _Setup(),
     "zookeeper": _Setup(),
     "redis-sentinel": _Setup(RedisClient),
-    "valkey": _Setup(RedisClient),
     "nats": _Setup(),
     "galera": _Setup(),
     "patroni": _Setup(partial(PostgresClient, is_primary_required=True)),
@@ -168,12 +168,14 @@ class _Trial:
         return Answers(reads=reader is not None, writes=writer is not None)
 
     async def _require(self, action: str, nodes: list[NodeId], when: str) -> NodeId:
-        node = await self._attempt(action, nodes, _FAILOVER_S)
+        node = await self._attempt(action, nodes, _FAILOVER_S, may_fail_over=True)
         if node is None:
             raise errors.Unreachable(f"no {action} succeeded {when} within {_FAILOVER_S:.0f} s")
         return node
 
-    async def _attempt(self, action: str, nodes: list[NodeId], limit_s: float) -> NodeId | None:
+    async def _attempt(
+        self, action: str, nodes: list[NodeId], limit_s: float, *, may_fail_over: bool = False
+    ) -> NodeId | None:
         """Read or write until one of the nodes answers, and return it. Every attempt is a part of the history."""
         remaining_s = limit_s
         while remaining_s > 0:
@@ -183,7 +185,9 @@ class _Trial:
                 call = await self._workers[node].perform(Intent(action, _KEY, value))
                 if call.outcome == "ok":
                     return node
-                await self._system.leader()  # some adapters perform the failover in this call
+                if may_fail_over:
+                    # PostgreSQL's adapter promotes a standby in this call. Further calls would stop the old primary.
+                    await self._system.leader()
                 await asyncio.sleep(_RETRY_S)
                 # A stall of this machine costs one attempt, and not all the time.
                 remaining_s -= min(time.monotonic() - began, _TIMEOUT_S)
