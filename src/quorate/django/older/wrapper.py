@@ -83,7 +83,7 @@ class DatabaseWrapper(TypedWrapper, internals.SavepointHooks, serial.DatabaseWra
         has_tls = "sslmode" in given and bool(parse_url(database_url(self.settings_dict)).options.get("authority"))
         return keywords_of(in_url, given, has_tls=has_tls)
 
-    def create_cursor(self, name: str | None = None) -> OrmCursor:
+    def create_cursor(self, name: str | None = None) -> OrmCursor:  # type: ignore[override]
         """Return a new cursor."""
         self.ensure_timezone()
         cursor: OrmCursor = self.connection.cursor(factory=OrmCursor)
