@@ -66,7 +66,8 @@ def revoke(directory: Path, names: Sequence[str]) -> None:
             if one.public_key() == found[0].public_key():
                 entries[one.serial_number] = x509.RevokedCertificateBuilder(one.serial_number, now).build()
     # An expired list would refuse all certificates.
-    span = now - dt.timedelta(days=1), authority.not_valid_after_utc
+    end = getattr(authority, "not_valid_after_utc", None) or authority.not_valid_after  # the latter before version 42
+    span = now - dt.timedelta(days=1), end
     draft = x509.CertificateRevocationListBuilder(authority.subject, *span, [], list(entries.values()))
     draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     draft = draft.add_extension(x509.CRLNumber(len(entries)), critical=False)

@@ -89,7 +89,7 @@ def _cobblestone() -> ModuleType:
     try:
         from cryptography import cobblestone
     except ImportError as cause:
-        raise UsageError("encryption needs cryptography 50 or later: install Quorate with the extra 'tls'") from cause
+        raise UsageError("encryption needs cryptography 50 or later: pip install 'cryptography>=50'") from cause
     return cobblestone
 
 

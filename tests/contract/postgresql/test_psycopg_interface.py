@@ -96,7 +96,7 @@ def adapters(conn):
 
 @case
 def results(conn):
-    for factory in (rows.dict_row, rows.namedtuple_row, rows.scalar_row):
+    for factory in (rows.dict_row, rows.namedtuple_row, getattr(rows, "scalar_row", rows.tuple_row)):  # from 3.2
         cursor = conn.cursor(row_factory=factory).execute("SELECT *, ARRAY[id] AS ids FROM t ORDER BY id")
         yield cursor.rowcount, list(map(tuple, cursor.description)), cursor.fetchone(), list(cursor), cursor.fetchone()
     cursor = conn.execute("SELECT 1; UPDATE t SET price = 1; SHOW app.firm; COMMIT; CREATE INDEX ON t (name)")

@@ -119,7 +119,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     postgresql_session_count_max: int = 200
     # Processes that run those sessions, each on one core. Above: sessions share a process.
     postgresql_process_count_max: int = 4
-    # Memory of each such process, on Linux. Above: the statement fails, or else the process is replaced.
+    # Memory of each such process. Above: the statement fails, or else the process is replaced.
     postgresql_memory_bytes_max: int = 1 << 30
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import psycopg
 from psycopg import pq
-from psycopg.adapt import AdaptersMap
+from psycopg.adapt import AdaptersMap, Transformer
 from psycopg.copy import Writer
 
 from quorate.sql.databases import Database
@@ -41,7 +41,8 @@ class PgCopy(psycopg.Copy):
     def __init__(self, session: PgSession, adapters: AdaptersMap, transfer: CopyIn | CopyOut) -> None:
         direction = pq.ExecStatus.COPY_IN if isinstance(transfer, CopyIn) else pq.ExecStatus.COPY_OUT
         result = session.pgconn.make_empty_result(direction)
-        cursor: Any = SimpleNamespace(connection=session, adapters=adapters, pgresult=result)
+        # The transformer gets no connection: the loaders of psycopg 3.1 crash on one that has no server.
+        cursor: Any = SimpleNamespace(connection=session, adapters=adapters, pgresult=result, _tx=Transformer(adapters))
         super().__init__(cursor, binary=transfer.is_binary, writer=_EngineWriter(session.database, transfer))
         self.transfer = transfer
         self._database = session.database
@@ -52,6 +53,11 @@ class PgCopy(psycopg.Copy):
             column = pq.PGresAttDesc(b"", 0, 0, self.formatter.format, 0, -1, -1)
             result.set_attributes([column] * len(transfer.columns))
             self.formatter.transformer.set_pgresult(result)
+
+    def finish(self, exc: BaseException | None) -> None:
+        """Pass on the last rows. After COPY TO, psycopg 3.1 would wait for a server."""
+        if isinstance(self.transfer, CopyIn):
+            super().finish(exc)
 
     def read(self) -> memoryview:
         """Return the data of the next row, or nothing at the end."""
