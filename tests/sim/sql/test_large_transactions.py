@@ -150,3 +150,20 @@ def test_a_planted_bug_is_found(name, monkeypatch):
     plant(monkeypatch, *change)
     with pytest.raises((AssertionError, sqlite3.DatabaseError, ProgramFailed)):
         finder()
+
+
+@pytest.mark.parametrize("delay_ms", search(range(2, 42, 5), quick_count=1))
+def test_a_follower_sees_all_or_none_of_an_import_during_an_election(delay_ms):
+    @simulated
+    async def scene(bed):
+        holder = await bed.begin(*[FILL] * 8)
+        with marks.expect("sql: a large commit stored its log"):
+            await bed.begin(FILL, "COMMIT")
+        commit = (await bed.begin(FILL))("COMMIT")
+        await asyncio.sleep(delay_ms / 1000)
+        bed.leader().crash()
+        assert await holder("SELECT count(*) FROM child") in ([(36,)], [(40,)])
+        await commit
+        assert await holder("COMMIT", "SELECT count(*) FROM child") == [(40,)]
+
+    scene()

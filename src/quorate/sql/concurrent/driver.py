@@ -208,10 +208,11 @@ class Driver:
                 if tx is not None and (why := tx.refusal or holder.refusal) and tx is self.tx:
                     self.abandon(why)
             if self.tx is None:
-                self.space.clear()
+                if holder is None:  # otherwise `_end` has just done this
+                    self.space.clear()
+                    if self.companion is not None:
+                        self.companion.end_transaction()
                 self.space.file.engine_cache.note_idle(self.space.engine)
-                if self.companion is not None:
-                    self.companion.end_transaction()
 
     def _check_process(self) -> None:
         session, tx = self.space.session, self.tx

@@ -63,6 +63,7 @@ class StatementRun:
         self.conflicts = SpooledList(_CONFLICTS)
         self._space, self._items = space, items
         self._steps = steps
+        self._has_run = False
         self._locked: dict[tuple[int, Values], None] = {}
         # What `undo` restores; None while there is no savepoint.
         self._before: tuple[int, int] | None = None
@@ -71,7 +72,7 @@ class StatementRun:
         """Run it. An error that depends on the rows is an outcome; any other is raised."""
         space = self._space
         self._start(text, guesses_ids=guesses_ids)
-        if space.may_be_miscounted(self.error) and self.changes:
+        if self.error is not None and space.may_be_miscounted(self.error) and self.changes:
             self.undo()
             if space.holds_after(self.changes, self._has_no_orphan):
                 with space.without_refusals():
@@ -91,8 +92,11 @@ class StatementRun:
                 supply.begin_run(lowest_new_id(engine, table), likely)
         space.run("SAVEPOINT statement")
         self._before = (engine.last_insert_rowid(), engine.total_changes() - space.uncounted)
-        self.changes, self.rows, self.count, self.error, self.guards, self._locked = RowLog(), [], 0, None, {}, {}
-        self.conflicts.cut(0)
+        self.rows, self.count, self.error, self.guards, self._locked = [], 0, None, {}, {}
+        if self._has_run:
+            self.changes = RowLog()
+            self.conflicts.cut(0)
+        self._has_run = True
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         checks_keys = self._steps is None or not self._steps.postpones_keys
         try:
@@ -103,7 +107,8 @@ class StatementRun:
                     count = engine.changes()
                 else:
                     rows, count = self._steps(plan.text, parameters)
-                self.rows = joined(self.rows, rows)
+                if rows:
+                    self.rows = joined(self.rows, rows)
                 self.count += count
                 space.deferrals.check_statement(engine)
                 # In SQLite's count, an old orphan that goes cancels a new one.
@@ -169,6 +174,21 @@ class StatementRun:
         """Whether the outcome is the same on every version in which its keys are unchanged."""
         found_count = len(self.rows) if self.plan.outer else self.count
         return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
+
+    @property
+    def outcome(self) -> object:
+        """What the application can tell of the latest run."""
+        return (self.changes, self.rows) if self.error is None else str(self.error)
+
+    def is_repeated(self, outcome: object) -> bool:
+        """Return whether a run on the shown state has the same outcome. It is taken back."""
+        try:
+            self.start()
+        except LookupError:  # see `ReadLog.recorded`
+            return False
+        finally:
+            self.undo()
+        return self.outcome == outcome
 
     def log_entries(self) -> RowLog:
         """Return its changes, without the lock of a row that an upsert has then updated."""

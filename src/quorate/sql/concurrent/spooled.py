@@ -190,7 +190,7 @@ class RowLog(SpooledList[RowChange]):
 
     def encoded(self, count_max: int, bytes_max: int) -> bytes | None:
         """Return it as a message, unless it is too large."""
-        if len(self) > count_max or sum(one.extent.size_bytes for one in self._chunks) > bytes_max:
+        if len(self) > count_max or (self._chunks and sum(one.extent.size_bytes for one in self._chunks) > bytes_max):
             return None
-        rows = messages.encode(list(self))
+        rows = messages.encode(list(self) if self._chunks else self._tail)
         return rows if len(rows) <= bytes_max else None

@@ -1,10 +1,10 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel import marks, seconds
@@ -211,7 +211,7 @@ class RowTransaction:
         """Lock a part of many keys, with their groups, in packs as far as possible."""
         locks = self.locks
         answers = []
-        if (answer := self.lock_tables(())) is not None:
+        if (answer := self.lock_tables()) is not None:
             answers.append(answer)
         # Each request has the groups, because only they tell of the commits that have not listed their keys.
         groups = {key: mode for key, mode in keys.items() if "\0" not in key}
@@ -232,12 +232,12 @@ class RowTransaction:
 
     # -- wider locks --------
 
-    def lock_tables(self, wanted: Collection[str]) -> messages.LockAnswer | None:
+    def lock_tables(self, *wanted: messages.Keys) -> messages.LockAnswer | None:
         """Lock whole tables if it cannot have more keys, as when the coordinator does not pack them."""
         held = self.locks.held
-        if len(held) + len(wanted) <= max(messages.HELD_COUNT_MAX, self._table_lock_count + PACK_KEY_COUNT):
+        if len(held) + sum(map(len, wanted)) <= max(messages.HELD_COUNT_MAX, self._table_lock_count + PACK_KEY_COUNT):
             return None
-        counts = Counter(messages.group_of(key) for key in (*held, *wanted) if "\0" in key)
+        counts = Counter(messages.group_of(key) for key in chain(held, *wanted) if "\0" in key)
         open_groups = [pair for pair in counts.most_common() if held.get(pair[0], 0) < messages.WRITE]
         keys = {group: messages.WRITE for group, own in open_groups if 4 * own > open_groups[0][1] > 100}
         self._table_lock_count = len(held)

@@ -181,7 +181,7 @@ class Workspace:
         """Continue on a version. Raise SerializationFailure if the log does not apply there."""
         if head.tag == self.head.tag and self.engine.in_transaction and not stops:
             return
-        if stops or not self._maybe_follow(head):
+        if stops or not self.engine.in_transaction or not self._maybe_follow(head):
             self.rebase(head, stops)
 
     def rebase(self, head: Head, stops: Sequence[Stop] = ()) -> None:
@@ -194,7 +194,7 @@ class Workspace:
 
     def _maybe_follow(self, head: Head) -> bool:
         """Replay the commits up to a version, if that is possible and cheaper. Otherwise SQLite may be rolled back."""
-        if len(self.log) < following.ROW_COUNT_MIN or not self.engine.in_transaction:
+        if len(self.log) < following.ROW_COUNT_MIN:
             return False
         if head.schema != self.head.schema or not 0 < head.sequence - self.head.sequence <= len(self.log):
             return False

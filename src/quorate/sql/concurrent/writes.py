@@ -18,7 +18,7 @@ from quorate.sql.concurrent import following
 from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.defaults import check_defaults, defaults_of
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.key_uses import KeyParts, KeyUses, as_groups
+from quorate.sql.concurrent.key_uses import KeyParts, KeyUse, as_groups
 from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, is_large, lock_newcomers, maybe_carry_over
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.new_ids import lowest_new_id
@@ -187,7 +187,7 @@ class LockingStatement:
         # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
         may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
         if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
-            repeat = None if run.plan.reads_temporary else partial(_is_repeated, run, _outcome(run))
+            repeat = None if run.plan.reads_temporary else partial(run.is_repeated, run.outcome)
             self._tx.note_result(run.plan.tables, repeat, run)
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
@@ -195,13 +195,12 @@ class LockingStatement:
         if self._tx.old_defaults:
             check_defaults(space, self._tx.old_defaults, self._text, run.changes)
         entries = run.log_entries()
-        self._tx.uses.extend(uses)
+        for use in uses:
+            self._tx.uses.add(*use)
         space.log.extend(entries)
         run.keep()
         if run.guards or (run.conflicts and any(one.is_lock for one in entries)):
             self._locks.has_guards = True
-        for keys in chain(*run.guards.values()):
-            self._kept |= {key: mode for key, mode in keys.items() if key in self._locks.held}
         return run
 
     # -- large runs --------
@@ -213,7 +212,7 @@ class LockingStatement:
             return following.keys_of_follower(row_count)
         return {}
 
-    def _maybe_lock_large(self, run: StatementRun, obstacles: KeyParts) -> KeyUses | None:
+    def _maybe_lock_large(self, run: StatementRun, obstacles: KeyParts) -> Iterable[KeyUse] | None:
         """Like `_maybe_lock_small`. See `large_runs.py`."""
         large = LargeRunLocks(self._tx, run, self._kept)
         has_right_ids = large.maybe_get_ids()
@@ -229,6 +228,7 @@ class LockingStatement:
             large.lock(keys)
         for keys in chain([whole], *run.guards.values()):
             large.uses.add(as_groups(keys), {})
+            self._kept |= {key: mode for key, mode in keys.items() if key in self._locks.held}
         if not self._may_move:
             changed = large.answer.changed or {}
             for keys in obstacles:
@@ -260,11 +260,15 @@ class LockingStatement:
 
     # -- locks --------
 
-    def _maybe_lock_small(self, run: StatementRun, obstacles: KeyParts) -> KeyUses | None:
+    def _maybe_lock_small(self, run: StatementRun, obstacles: KeyParts) -> Iterable[KeyUse] | None:
         """Get the locks and ids of a run. Return None if the statement has to run again."""
         written, deferred = self._space.keys_of(run.changes, dict(run.conflicts))
         if len(written) > messages.HELD_COUNT_MAX // 10:  # a row with a range has dozens of keys
             return self._maybe_lock_large(run, obstacles)
+        follow = self._following(run)
+        if not (run.guards or obstacles.latest or follow) and self._needs_no_request(run, written):
+            self._kept |= written
+            return [KeyUse(written, deferred)]
         for table in run.plan.locked_tables:
             written[table] = messages.WRITE
         if run.guards:
@@ -272,7 +276,6 @@ class LockingStatement:
             merge(wanted.setdefault(_WAIT, {}), written)
         else:
             wanted = {_WAIT: written.copy()}
-        follow = self._following(run)
         if obstacles.latest or follow:
             merge(wanted[_WAIT], obstacles.latest | follow)
         reading = self._reading(run, *wanted.values())
@@ -284,10 +287,15 @@ class LockingStatement:
             return None
         self._kept |= written | follow
         for keys in run.guards.values():
+            self._kept |= keys.latest
             merge(written, {key: mode for key, mode in keys.latest.items() if "\0" in key})
-        uses = KeyUses()
-        uses.add(written, deferred)
-        return uses
+        return [KeyUse(written, deferred)]
+
+    def _needs_no_request(self, run: StatementRun, written: messages.Keys) -> bool:
+        """Return whether a run has written only what was locked before, as after FOR UPDATE or with an early id."""
+        if not (written.keys() <= self._locks.held.keys() and run.is_decided_by_keys):
+            return False
+        return not any(supply.guessed for supply in run.ids.values()) and not self._missing(written)
 
     def _reading(self, run: StatementRun, *wanted: messages.Keys) -> messages.Keys:
         """Return the keys that make it wait for LOCK TABLE on the tables in which it locks no row."""
@@ -336,7 +344,7 @@ class LockingStatement:
         for table, supply in guessing.items():
             for number in supply.guessed:
                 wanted[_WAIT].pop(messages.row_key(table.name, number), None)
-        answer = self._tx.lock_tables([key for keys in wanted.values() for key in keys])
+        answer = self._tx.lock_tables(*wanted.values())
         if answer is not None:
             self._kept |= {key: mode for key, mode in held.items() if "\0" not in key}
             return self._stays_valid(run, answer) and not guessing and self._maybe_lock(run, wanted)
@@ -454,7 +462,7 @@ class LockingStatement:
             if run.error is None:
                 space.log.extend(run.changes)
             space.show(head, [(length, partial(reached.append, length))])
-            if run.error is not None and not _is_repeated(run, _outcome(run)):
+            if run.error is not None and not run.is_repeated(run.outcome):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and defaults:
                 current = defaults_of(space.engine, run.changes)
@@ -481,17 +489,3 @@ class LockingStatement:
             if last is not None and last.schema == head.schema:
                 tables |= last.tables
             self._tx.last_visit = Visit(length + len(run.changes), head.schema, tables)
-
-
-def _outcome(run: StatementRun) -> object:
-    return (run.changes, run.rows) if run.error is None else str(run.error)
-
-
-def _is_repeated(run: StatementRun, outcome: object) -> bool:
-    try:
-        run.start()
-    except LookupError:  # see `ReadLog.recorded`
-        return False
-    finally:
-        run.undo()
-    return _outcome(run) == outcome

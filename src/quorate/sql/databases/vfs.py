@@ -4,7 +4,6 @@
 # ruff: noqa: N802
 
 import contextlib
-import io
 import itertools
 import os
 import re
@@ -35,20 +34,34 @@ class _Journal(Plain):
     def __init__(self, main: DatabaseFile) -> None:
         self._main = main
         # Not a SpooledTemporaryFile, which makes each of the many small calls several times as expensive.
-        self._file: BinaryIO = io.BytesIO()
+        self._content = bytearray()
+        # It has the content instead once that is large.
+        self._file: BinaryIO | None = None
 
-    def xRead(self, amount: int, offset: int) -> bytes:
+    def xRead(self, amount: int, offset: int) -> bytes | bytearray:
+        if self._file is None:
+            return self._content[offset : offset + amount]
         self._file.seek(offset)
         return self._file.read(amount)
 
     def xWrite(self, data: bytes, offset: int) -> None:
+        if self._file is not None or offset > _JOURNAL_MEMORY_BYTES:
+            self._write_to_file(data, offset)
+        elif offset == len(self._content):
+            self._content += data
+        else:
+            self._content += bytes(max(offset - len(self._content), 0))
+            self._content[offset : offset + len(data)] = data
+
+    def _write_to_file(self, data: bytes, offset: int) -> None:
         try:
-            if offset > _JOURNAL_MEMORY_BYTES and isinstance(self._file, io.BytesIO):
+            if self._file is None:
                 with contextlib.ExitStack() as failed:
                     spilled = failed.enter_context(tempfile.TemporaryFile(prefix="quorate-sql-"))
-                    spilled.write(self._file.getvalue())
+                    spilled.write(self._content)
                     spilled.flush()
                     self._file, _ = spilled, failed.pop_all()
+                self._content.clear()
             self._file.seek(offset)
             self._file.write(data)
             self._file.flush()
@@ -56,17 +69,21 @@ class _Journal(Plain):
             self._main.fail(temporary_failure(cause), apsw.IOError)
 
     def xTruncate(self, size_bytes: int) -> None:
-        self._file.truncate(size_bytes)
+        if self._file is None:
+            del self._content[size_bytes:]
+        else:
+            self._file.truncate(size_bytes)
 
     def xFileSize(self) -> int:
-        return self._file.seek(0, 2)
+        return len(self._content) if self._file is None else self._file.seek(0, 2)
 
     def xFileControl(self, _operation: int, _pointer: int) -> bool:
         return False
 
     def xClose(self) -> None:
-        with contextlib.suppress(OSError):  # it repeats a write that has failed
-            self._file.close()
+        if self._file is not None:
+            with contextlib.suppress(OSError):  # it repeats a write that has failed
+                self._file.close()
 
 
 class _AttachedFile(apsw.VFSFile):
