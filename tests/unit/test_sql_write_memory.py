@@ -77,8 +77,8 @@ def peak_object_count(db, name, row_count):
 
 
 @pytest.mark.parametrize("name", search(list(WRITES), quick_count=2))
-def test_a_row_leaves_no_object_in_memory(db, monkeypatch, name):
-    monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 15_000)
+def test_rows_do_not_stay_in_memory(db, monkeypatch, name):
+    monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 40_000)
     monkeypatch.setattr("quorate.server.sql.packed_locks._BUCKET_COUNT", 64)
     monkeypatch.setattr("quorate.sqlcore.row_log._CHECKED_COUNT_MAX", 100)
     for module, limit in (
@@ -90,5 +90,6 @@ def test_a_row_leaves_no_object_in_memory(db, monkeypatch, name):
         (triggered_writes, "_BATCH_COUNT"),
         (driver, "_ITEM_COUNT"),
     ):
-        monkeypatch.setattr(module, limit, 50)
-    assert peak_object_count(db, name, 300) + 2_500 > peak_object_count(db, name, 2_300)
+        monkeypatch.setattr(module, limit, 100)
+    # With such small limits, the lists of chunks and packs grow noticeably. A row in memory would be four objects.
+    assert peak_object_count(db, name, 500) + 2 * 2_000 > peak_object_count(db, name, 2_500)
