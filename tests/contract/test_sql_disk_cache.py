@@ -72,6 +72,22 @@ def test_scattered_reads_above_the_memory_seldom_open_the_file_and_leave_it_clos
     reader.sql.close()
 
 
+def test_first_scattered_reads_above_the_memory_fetch_regions_if_the_disk_takes_them(db, monkeypatch):
+    def requests():
+        reader = Reader(db, "on-disk", 200_000)
+        scattered = """WITH s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s LIMIT 1000)
+            SELECT count(body) FROM s CROSS JOIN t ON t.rowid = n * 389 % 997 + 1"""
+        assert reader.sql.execute(scattered).fetchall() == [(1_000,)]
+        reader.sql.close()
+        return reader.requests
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=9, f_blocks=100))
+        without_disk = requests()
+    assert max(without_disk) < 50
+    assert len(requests()) < 100 < len(without_disk)
+
+
 def test_another_history_from_the_same_version_gets_its_own_pages(db):
     head = Layout("on-disk").head
     earlier = db.get(head)

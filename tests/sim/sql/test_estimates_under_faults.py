@@ -68,6 +68,7 @@ class EstimateCampaign(RowCampaign):
         assert all(self.outcomes[one] != "fail" for one in committed), "a failed transaction has committed"
         columns = {name for (name,) in sql.execute("SELECT name FROM pragma_table_info('empty')")}
         assert columns == {"id", *(f"c{one}" for one in committed if one % 4 == 0)}, "a definition was lost"
+        assert len(columns) > 2, "definitions keep failing"
         assert not sql.execute("SELECT 1 FROM sqlite_schema WHERE name GLOB 'sqlite_stat*'").fetchall(), "were stored"
         assert sql.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 

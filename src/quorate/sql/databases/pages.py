@@ -104,6 +104,12 @@ class Pages(BlockIndex):
             return None
         return self._disk
 
+    def is_on_disk(self, head: Head, number: int) -> bool:
+        """Return whether a block that was just fetched has arrived there."""
+        disk = self.disk_for(head)
+        tag = find_tag(head, 0, number, self.cache.get)
+        return bool(disk and tag and disk.read([page_name(0, number, tag)]))
+
     @cached_property
     def _disk(self) -> DiskCache | None:
         return disk_cache_of(self.db, self.keys.name, self.layout.prefix)

@@ -14,7 +14,7 @@ SQLite has read them. The share is small for a large tree, but not zero, so that
 
 import contextlib
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -46,6 +46,10 @@ _RENEWED_COUNT: Final = 24
 _SKIPPED_COUNT: Final = 6
 # A small tree that is read in no known order is fetched whole, after one miss for this many of its pages.
 _PAGES_PER_MISS: Final = 64
+# After this many misses, a query is taken to read all over its tables.
+_SCATTERED_MISS_COUNT: Final = 64
+_REGION_BLOCK_COUNT: Final = 256
+_MISSES_PER_REGION: Final = 4
 _REMEMBERED_COUNT: Final = 128
 _CHAIN_COUNT_MAX: Final = 32
 _DEPTH_MAX: Final = 8
@@ -92,6 +96,7 @@ class ReadAhead:
         # Leaves that were fetched ahead, and that SQLite has not asked for yet.
         self._unread: dict[int, None] = {}
         self._misses_by_root: dict[int, int] = {}
+        self._misses_by_region: Counter[int] = Counter()
         self._miss_count = self._overflow_count = self._last_miss = 0
         self._has_ended = False
         self._next_search = _MISSES_PER_SEARCH
@@ -116,6 +121,7 @@ class ReadAhead:
         if self._has_ended or head is not self._head:
             self._head, self._has_ended, self._miss_count, self._overflow_count = head, False, 0, 0
             self._guesses, self._unread, self._misses_by_root = {}, {}, {}
+            self._misses_by_region.clear()
             self._disk_count = 0
             self._fetched_count = 0
             self._kept_share = _KEPT_SHARE
@@ -190,6 +196,11 @@ class ReadAhead:
         renewed_count = self._limited(first_count * 3 ** min(self._miss_count, 6))
         block: bytes = self._run(self.pages.blocks(self._head, page, renewed_count, self._miss_count // 16))[number]
         self._miss_count += 1
+        if self._read_disk is no_block:  # the file may exist now
+            self._read_disk = None
+        if self._miss_count > _SCATTERED_MISS_COUNT:
+            with contextlib.suppress(HistoryCollected):
+                self._count_scattered_miss(number)
         if self._miss_count >= 2 * _MISSES_PER_SEARCH and self._miss_count.bit_count() == 1:
             self.needs_all_reads = True
         # When guesses keep failing, few misses are worth the time.
@@ -198,6 +209,17 @@ class ReadAhead:
                 self._guess(page, block)
             self._last_miss = number
         return block
+
+    def _count_scattered_miss(self, number: int) -> None:
+        """Bring a region of the file to the disk after several misses in it. The memory could not keep so much."""
+        first = number - number % _REGION_BLOCK_COUNT
+        self._misses_by_region[first] += 1
+        if self._misses_by_region[first] != _MISSES_PER_REGION or not self.pages.is_on_disk(self._head, number):
+            return
+        wanted = [one for one in range(first, first + _REGION_BLOCK_COUNT) if self._cached(one) is None]
+        self._run(self.pages.blocks(self._head, wanted))
+        for one in wanted:
+            self.pages.cache.evict_first(one)
 
     def _fetch(self, numbers: Iterable[int | None]) -> bool:
         """Bring blocks into the cache, and return whether any was missing."""
