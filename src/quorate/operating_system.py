@@ -24,7 +24,6 @@ from typing import IO, Final, NamedTuple
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """The command of `fcntl` that empties the cache of the drive. Only macOS has it."""
 IS_MACOS: Final = FULL_SYNC is not None
-_HAS_PROC: Final = os.path.exists("/proc/self/stat")
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------
@@ -183,6 +182,13 @@ class ThreadUsage(NamedTuple):
     sleep_count: int
 
 
+def _has_proc() -> bool:
+    try:
+        return bool(Path("/proc/self/stat").read_bytes())
+    except OSError:
+        return False
+
+
 def _output_of(*command: str) -> tuple[int, list[str]]:
     """Run a tool of the system; return the id of its process and its lines. A missing tool prints nothing."""
     null = subprocess.DEVNULL
@@ -207,7 +213,7 @@ def _stat_fields(directory: Path) -> list[bytes]:
 
 def parents_by_process() -> dict[int, int]:
     """Return the parent of each process of the machine."""
-    if not _HAS_PROC:
+    if not _has_proc():
         return {process_id: int(parent) for process_id, parent in _ps("ppid", "-A").items()}
     parents = {}
     for name in filter(str.isdigit, os.listdir("/proc")):
@@ -219,7 +225,7 @@ def parents_by_process() -> dict[int, int]:
 def processor_s(process_id: int) -> float:
     """Return the processor time of a process; 0 if it has ended."""
     with suppress(OSError, LookupError):
-        if _HAS_PROC:
+        if _has_proc():
             fields = _stat_fields(Path(f"/proc/{process_id}"))
             return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
         parts = re.split("[-:]", _ps("time", "-p", str(process_id))[process_id])  # [[days-]hours:]minutes:seconds
@@ -229,7 +235,7 @@ def processor_s(process_id: int) -> float:
 
 def thread_usage(process_id: int) -> dict[int, ThreadUsage] | None:
     """Return the threads of a process by their native ids, which only Linux shows; None if it is suspended."""
-    if not _HAS_PROC:
+    if not _has_proc():
         state = _ps("state", "-p", str(process_id)).get(process_id, "")
         return None if state.startswith("T") else {}
     usage = {}
@@ -251,7 +257,6 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 # RLIMIT_LOCKS, which Linux has ignored since 2.4.25. All descendants inherit its value, whatever their session, parent
 # or environment becomes, and other processes of the user can read it.
 _MARK_LIMIT: Final = 10
-_MARKS_BY_LIMIT: Final = _HAS_PROC and hasattr(resource, "prlimit")
 # Both kill the process group $1 from the background: the first once the process $2 is gone, the second at the end of
 # its input. The first also ends with that group, whose number another one may get.
 _POLL_GUARD: Final = '(while kill -s 0 "$2"; do kill -s 0 -- "-$1" || exit; sleep 1; done; kill -s KILL -- "-$1") &'
@@ -299,9 +304,13 @@ def adopt_orphans() -> None:
         _prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def _marks_by_limit() -> bool:
+    return hasattr(resource, "prlimit") and _has_proc()
+
+
 def mark_descendants(mark: int) -> None:
     """Give a large random number to all future descendants. On macOS, one with an environment of its own lacks it."""
-    if _MARKS_BY_LIMIT:
+    if _marks_by_limit():
         with suppress(ValueError, OSError):
             resource.prlimit(0, _MARK_LIMIT, (mark, resource.RLIM_INFINITY))
     else:
@@ -310,7 +319,7 @@ def mark_descendants(mark: int) -> None:
 
 def marks_by_process(mark: int) -> dict[int, bool]:
     """Return for each process whether it has a mark."""
-    if not _MARKS_BY_LIMIT:
+    if not _marks_by_limit():
         # `ps` shows the arguments and the environment as they were at the start of the program. So a child of fork()
         # is found only if the number is also among the arguments of its parent, as it is in a worker.
         return {process_id: str(mark) in text for process_id, text in _ps("command", "xeww").items()}
@@ -397,7 +406,7 @@ def has_connection(process_ids: list[int], local_port: int) -> bool:
 
     Netlink takes 0.1 ms. If it is not allowed, the table of all sockets takes milliseconds, and `lsof` far longer.
     """
-    if not _HAS_PROC:
+    if not _has_proc():
         _, lines = _output_of("lsof", "-nP", "-Fn", "-a", "-iTCP", "-p", ",".join(map(str, process_ids)))
         return any(f":{local_port}->" in line for line in lines)
     try:
