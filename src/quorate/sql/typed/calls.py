@@ -226,6 +226,10 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
             value = coerced(value, arguments[0].type, "explicit")
     elif name == "pg_typeof" and len(arguments) == 1:
         value = type_of(arguments[0], scope.unit.relations)
+    elif name == "unaccent" and len(arguments) == 2:
+        if arguments[0].sql not in ("'unaccent'", "'public.unaccent'"):
+            raise unsupported("this dictionary of unaccent", "give the constant 'unaccent', or leave it out")
+        value = applied(name, arguments[1:])
     elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
     elif len(arguments) == 1 and _is_cast(name, arguments[0]):

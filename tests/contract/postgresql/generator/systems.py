@@ -83,6 +83,7 @@ class PostgreSQL:
         self._other = psycopg.connect(url, **options)
         set_json_loads(bytes.decode, self.main)
         self.main.execute("CREATE EXTENSION IF NOT EXISTS pg_trgm SCHEMA pg_catalog")
+        self.main.execute("CREATE EXTENSION IF NOT EXISTS unaccent SCHEMA pg_catalog")
 
     def knows(self, topic):
         return self.main.info.server_version >= topic.version * 10_000
@@ -120,6 +121,7 @@ class Quorate:
             contextlib.closing(quorate.sql.open(db, "app", **options)) as other,
         ):
             main.execute("CREATE EXTENSION pg_trgm")
+            main.execute("CREATE EXTENSION unaccent")
             yield main, other
 
     def ask(self, connection, step):

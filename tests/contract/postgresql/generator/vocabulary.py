@@ -121,6 +121,7 @@ SEARCHES = {
     "pairs": ["({column} @> {pairs})", "({pairs} <@ {column})", "({column} ? 'a')", "({column} ?& akeys({pairs}))", "({column} ?| avals({pairs}))", "({column} -> 'a' = '1')"],
     "caseless": [
         "({column} = 'birch')", "({column} IN ('ASH', 'éVA'))", "({column} <= upper({caseless})::citext)", "({column} = upper({caseless}))",
+        "({column} = unaccent('unaccent', {column}))",
         "({column} LIKE 'ASH%')", "({column}::text LIKE 'ash%')", "({column} ~ '^b')", "(strpos({column}, {caseless}) > 0)",
     ],
 }  # fmt: skip

@@ -5,6 +5,8 @@ from collections.abc import Container
 import apsw
 from msgspec.structs import replace
 
+from quorate.sql.typed.routines.fragments import Fragment
+from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import error_for, violation
@@ -45,6 +47,10 @@ def add_index(editor: Editor, index: IndexDefinition) -> None:
     ]
     name = index.name or chosen_name(table.name, names, index.constraint or "idx", editor.catalog.by_name)
     editor.require_free(name)
+    functions = editor.catalog.routines.functions
+    for part in parts:  # otherwise the error would be about the unknown type of the call
+        if functions and part.expression and (called := Fragment(f"SELECT {part.expression}").calls & functions.keys()):
+            raise unstorable_call(min(called))
     statements = index_statements(replace(index, name=name, table=table.name, parts=parts), relation_of(table))
     if len(statements) > 2 and (
         "rowid" in table.stored or table.column("_rowid_") or editor.schema_of(table.name) == "temp"
