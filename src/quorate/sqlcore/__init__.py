@@ -1,11 +1,10 @@
 """What clients and nodes both know about SQL databases. It is internal, and loads SQLite."""
 
-from quorate.sqlcore import formats, messages, versions
+from quorate.sqlcore import formats, free_pages, messages, versions
 from quorate.sqlcore.block_index import EMPTY_NODE, BlockIndex, find_block, find_tag
 from quorate.sqlcore.changes import ZEROS, Changes, View, read_blocks, write_blocks
 from quorate.sqlcore.error_codes import temporary_failure, with_code
 from quorate.sqlcore.exclusions import DEFERS, EXCLUSION_PREFIX, Exclusion, exclusion_of
-from quorate.sqlcore.free_pages import is_shrinking, page_bytes_of, without_freed_pages
 from quorate.sqlcore.holders import CLIENT_BYTES, describe_holder, holder_name
 from quorate.sqlcore.layout import (
     BLOCK_BYTES,
@@ -39,7 +38,6 @@ from quorate.sqlcore.lexer import (
     lex,
 )
 from quorate.sqlcore.listing import database_sizes
-from quorate.sqlcore.listings import SchemaEntry, SchemaListing
 from quorate.sqlcore.row_log import (
     ROW_LOGS,
     RowChange,
@@ -65,6 +63,7 @@ from quorate.sqlcore.schema import (
     TableFacts,
     pragma_rows,
 )
+from quorate.sqlcore.schema_listing import SchemaEntry, SchemaListing
 from quorate.sqlcore.statement_ends import StatementEnds, split_script
 from quorate.sqlcore.tokens import Tokens, folded, quoted, without_literals
 from quorate.sqlcore.versions import NewVersion

@@ -10,7 +10,7 @@ import apsw
 
 from quorate.sqlcore.exclusions import EXCLUSION_PREFIX, Exclusion, exclusion_of
 from quorate.sqlcore.formats import GUARD_PREFIX
-from quorate.sqlcore.listings import SchemaListing
+from quorate.sqlcore.schema_listing import SchemaListing
 from quorate.sqlcore.tokens import Tokens, folded, quoted
 
 ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")

@@ -73,7 +73,7 @@ class EstimateCampaign(RowCampaign):
         assert sql.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
     def check_lists(self, sql):
-        """There are none."""
+        """This campaign has no lists."""
 
 
 @pytest.mark.parametrize("seed", search([0, 3, 4, 10, 13, 20], quick_count=1))

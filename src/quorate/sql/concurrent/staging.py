@@ -23,10 +23,9 @@ from quorate.sqlcore import (
     Record,
     block_count,
     encode,
-    is_shrinking,
+    free_pages,
     page_name,
     versions,
-    without_freed_pages,
 )
 
 
@@ -35,8 +34,8 @@ class StagedPages:
 
     def __init__(self, pages: Pages, origin: Head, changes: Changes) -> None:
         self.pages, self.origin = pages, origin
-        self.is_cleanup = is_shrinking(origin, changes, partial(pages.cached, origin))
-        self.changes = without_freed_pages(origin, changes)
+        self.is_cleanup = free_pages.is_shrinking(origin, changes, partial(pages.cached, origin))
+        self.changes = free_pages.without_freed_pages(origin, changes)
         # The keys of the records of the parts, and the blocks in them as in `Changes.written`.
         self.keys: list[bytes] = []
         self.stored: dict[int, int] = {}

@@ -33,7 +33,7 @@ from quorate.sqlcore import (
     block_count,
     btrees,
     find_tag,
-    page_bytes_of,
+    free_pages,
     page_name,
 )
 
@@ -190,7 +190,7 @@ class ReadAhead:
         return min(count, _FETCHED_COUNT_MAX, self._room // 2)
 
     def _miss(self, number: int) -> bytes:
-        width = block_count(page_bytes_of(self._head.header))
+        width = block_count(free_pages.page_bytes_of(self._head.header))
         page = range(number, number + width - number % width)
         first_count = _RENEWED_COUNT if self.pages.renewals.gain >= 0 else 1
         renewed_count = self._limited(first_count * 3 ** min(self._miss_count, 6))
@@ -291,7 +291,7 @@ class ReadAhead:
     def _guess(self, page: range, block: bytes) -> None:
         number, end = page.start, block_count(self._head.size_bytes)
         path: _Path = []
-        if page_bytes_of(self._head.header) != BLOCK_BYTES:
+        if free_pages.page_bytes_of(self._head.header) != BLOCK_BYTES:
             self._count_miss(0, end, range(end))
         elif block[0] in btrees.INNER or (block[0] not in btrees.LEAVES and self._fetch_chains(number)):
             return
