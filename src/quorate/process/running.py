@@ -339,7 +339,7 @@ def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
 
 
 def _sign_in(config: Config, directory: Path) -> str:
-    """Say where the password of the console is. It is not printed, because output often ends in a log."""
+    """Return where the password of the console is. It is not printed, because output often ends in a log."""
     file = directory / HTTP_PASSWORD_FILE
     if not config.http_password:
         return f"to sign in, set http_password in {directory}/node-*.toml, or use user:password"
