@@ -19,7 +19,6 @@ from quorate.sqlcore.layout import (
     TAG_BYTES,
     Head,
     Layout,
-    LockNote,
     ReaderNote,
     Record,
     block_count,

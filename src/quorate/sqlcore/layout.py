@@ -89,12 +89,6 @@ class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
     sequence: int
 
 
-class LockNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Tables, each with the `wall_ms` of its last lock in the mode ACCESS EXCLUSIVE."""
-
-    times: dict[str, int]
-
-
 def encode(value: msgspec.Struct) -> bytes:
     """Return the stored form of a value."""
     return FORMAT + msgspec.msgpack.encode(value)

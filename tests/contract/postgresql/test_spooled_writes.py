@@ -15,4 +15,5 @@ def test_a_script_has_the_same_outcomes(postgresql_url, monkeypatch, name):
     lower_limits(monkeypatch)
     monkeypatch.setattr(large_runs, "PART_ROW_COUNT", 100)
     monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 0)
-    test_routines.test_a_script_has_the_outcomes_of_postgresql(postgresql_url, name)
+    assert_same_outcomes = test_routines.test_a_script_has_the_outcomes_of_postgresql
+    assert_same_outcomes(postgresql_url, name)

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 
+import msgspec
+
 from quorate.common.sql_errors import OperationalError
 from quorate.sql.concurrent.options import DriverOptions
 from quorate.sql.databases.keys import Step, repeated
@@ -11,10 +13,15 @@ from quorate.sql.databases.store import Store
 from quorate.sqlcore import (
     Changes,
     Head,
-    LockNote,
     View,
     decode,
 )
+
+
+class LockNote(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Tables, each with the `wall_ms` of its last lock in the mode ACCESS EXCLUSIVE. See `read_locks.py`."""
+
+    times: dict[str, int]
 
 
 class PinnedSession(Session):
