@@ -109,10 +109,10 @@ class Watch(Numbering):
         if self._has_effect:
             seen.outside_effect = "an earlier request of the test uses the network or a child process"
         if has_django():
-            from quorate.django.internals import is_in_test_case
+            from quorate.django import internals
 
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
-            seen.is_flushed = not any(map(is_in_test_case, wrappers))
+            seen.is_flushed = not any(map(internals.is_in_test_case, wrappers))
         self._current = seen
         try:
             yield

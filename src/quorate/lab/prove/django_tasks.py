@@ -47,7 +47,7 @@ class DjangoTasks:
         from django.db import connection, transaction
         from django.utils import crypto, timezone
 
-        from quorate.django.internals import swap_commit_hooks
+        from quorate.django import internals
 
         backend.validate_task(task)
         base = self._module("base")
@@ -65,8 +65,8 @@ class DjangoTasks:
         if connection.in_atomic_block and app and any(model._meta.managed for model in app.get_models()):
             transaction.on_commit(deliver)
             # It is part of the commit, so no other callback may have a point before it.
-            *earlier, own = swap_commit_hooks(connection, [])
-            swap_commit_hooks(connection, [own, *earlier])
+            *earlier, own = internals.swap_commit_hooks(connection, [])
+            internals.swap_commit_hooks(connection, [own, *earlier])
         else:
             self._points.visit(Point("call", f"enqueues {task.name}", verb="enqueue"), deliver)
         self._module("signals").task_enqueued.send(type(backend), task_result=result)

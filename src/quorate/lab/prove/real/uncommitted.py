@@ -39,9 +39,9 @@ def _advice(connection: object) -> str:
             f"commit them before {own_place()}, as with session.commit(); "
             "if a fixture binds the session to a connection in a transaction, bind it to the engine instead"
         )
-    from quorate.django.internals import is_in_test_case
+    from quorate.django import internals
 
-    if is_in_test_case(in_blocks[0]):
+    if internals.is_in_test_case(in_blocks[0]):
         for frame, _ in traceback.walk_stack(sys._getframe()):
             if issubclass(case := type(frame.f_locals.get("self")), sys.modules["django.test"].TestCase):
                 return _advice_for_class(case)
