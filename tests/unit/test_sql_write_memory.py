@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import quorate.sql
-from quorate.sql.concurrent import key_uses, large_runs, runs, spooled, transaction
+from quorate.sql.concurrent import key_uses, large_runs, runs, spooled, transaction, writes
 from quorate.sql.typed import driver
 from quorate.sql.typed.routines import triggered_writes
 from tests.searches import search
@@ -29,6 +29,7 @@ UPSERT = "INSERT INTO a SELECT * FROM a ON CONFLICT (id) DO"
 WRITES = {
     "after": (TRIGGER("AFTER UPDATE ON a", "pass"), f"{UPDATE} RETURNING *"),
     "upsert": ("", f"{UPSERT} UPDATE SET n = 1 RETURNING *"),
+    "snapshot": (TRIGGER("AFTER UPDATE ON a", "pass"), f"SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; {UPDATE}"),
     "before": (TRIGGER("BEFORE INSERT ON log", "pass"), "INSERT INTO log (n) SELECT id FROM a"),
     "audit": (TRIGGER("AFTER UPDATE ON a", "audit"), UPDATE),
     "deferred": (
@@ -88,6 +89,7 @@ def test_rows_do_not_stay_in_memory(db, monkeypatch, name):
         (key_uses, "PART_KEY_COUNT"),
         (runs, "PART_KEY_COUNT"),
         (triggered_writes, "_BATCH_COUNT"),
+        (writes, "_REPEATED_COUNT_MAX"),
         (driver, "_ITEM_COUNT"),
     ):
         monkeypatch.setattr(module, limit, 100)

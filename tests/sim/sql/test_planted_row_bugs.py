@@ -83,7 +83,7 @@ BUGS = {
     "a branch drops other commits": (Branch._catch_up, "self._replay(logs)", "pass", 4),
     "a branch leaves its pages to the collector": (
         MergedCommit.prepare,
-        "self.write.deletes += staged.keys",
+        "self.write.deletes += staged.keys + staged.log_keys",
         "pass",
         4,
     ),

@@ -39,6 +39,7 @@ from quorate.sqlcore import Head, TableFacts, View, messages
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _RELEASING_RUN_COUNT: Final = 3
 _REFUSAL_COUNT_MAX: Final = 20
+_REPEATED_COUNT_MAX: Final = 50_000
 _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
     apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
@@ -187,8 +188,12 @@ class LockingStatement:
         # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
         may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
         if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
-            repeat = None if run.plan.reads_temporary else partial(run.is_repeated, run.outcome)
-            self._tx.note_result(run.plan.tables, repeat, run)
+            # The batches of a large write with triggers would together keep all its rows in memory.
+            is_late_batch = self._steps is not None and len(self._items) > 1 and len(space.log) > _REPEATED_COUNT_MAX
+            if run.plan.reads_temporary or is_late_batch:
+                self._tx.note_result(run.plan.tables, None)
+            else:
+                self._tx.note_result(run.plan.tables, partial(run.is_repeated, run.outcome), run)
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
             raise run.error
