@@ -38,6 +38,7 @@ MOVED: Final = {
     **_each(
         "sql.alchemy", "sql.alchemy.older", "asynchronous concurrent descriptions dialect reflection transactions urls"
     ),
+    "sql._decimals": "sql.older.decimals",
     "sql.databases.btrees": "sqlcore.btrees",
     "sql.errors": "common.sql_errors",
     **_each("store", "common", "bodies caller limits reply slots subscriptions"),

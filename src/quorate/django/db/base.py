@@ -20,7 +20,8 @@ from quorate.django.locations import database_url
 from quorate.django.postgresql.client import DatabaseClient
 from quorate.django.postgresql.creation import DatabaseCreation
 from quorate.kernel.errors import UsageError
-from quorate.sql import _old_durations, dbapi
+from quorate.sql import dbapi
+from quorate.sql.older import old_durations
 from quorate.sqlcore import Tokens, quoted
 
 _TIMEOUT_S: Final = 30
@@ -54,10 +55,10 @@ class _OldCursor(Cursor):
         if verb == "CREATE":
             self._drop_survivor(Tokens(query))
         if verb in ("INSERT", "UPDATE", "DELETE"):
-            _old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY, must_ask=True)
+            old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY, must_ask=True)
         super().execute(query, params)
         if verb == "SELECT":
-            _old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY)
+            old_durations.refuse_upgraded(self.connection, durations, remedy=_REMEDY)
         return self
 
     def _drop_survivor(self, definition: Tokens) -> None:

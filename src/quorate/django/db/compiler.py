@@ -1,7 +1,8 @@
 """Compiles exact arithmetic on decimals. Django finds the compilers by their names.
 
-Queries and schemas get the formulas of `sql._decimal_formulas`. The values of INSERT and UPDATE get the functions
-of `sql._decimals`, because a formula repeats its parameters, and `bulk_update` already has as many as SQLite takes.
+Queries and schemas get the formulas of `sql.older.decimal_formulas`. The values of INSERT and UPDATE get the functions
+of `sql.older.decimals`, because a formula repeats its parameters, and `bulk_update` already has as many as SQLite
+takes.
 """
 
 from decimal import Decimal
@@ -15,8 +16,8 @@ from django.db.models import expressions, lookups
 from django.db.models.sql import compiler
 
 from quorate.django.db import expressions as trees
-from quorate.sql import _decimal_formulas as formulas
-from quorate.sql import _decimals
+from quorate.sql.older import decimal_formulas as formulas
+from quorate.sql.older import decimals
 
 if TYPE_CHECKING:
     from quorate.django.db.base import DatabaseWrapper
@@ -47,8 +48,8 @@ def _padded(places: int, value: Decimal | None, *_: object, is_declared: bool) -
     """Show a result with the places of its expression, unless it has more."""
     if not isinstance(value, Decimal):
         return value
-    padded = _decimals.rounded(value, places)
-    meant = _decimals.rounded(value, places + _NOISE_PLACES) if is_declared else value
+    padded = decimals.rounded(value, places)
+    meant = decimals.rounded(value, places + _NOISE_PLACES) if is_declared else value
     return padded if padded == meant else value
 
 

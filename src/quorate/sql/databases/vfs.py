@@ -15,8 +15,8 @@ from typing import Any, BinaryIO, Final
 import apsw
 
 from quorate.common.sql_errors import NotSupportedError
-from quorate.sql import _decimals
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
+from quorate.sql.older import decimals
 from quorate.sqlcore import DEFERS, temporary_failure
 
 _NAME: Final = "quorate"
@@ -177,6 +177,6 @@ def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connect
     file.engine = weakref.proxy(engine)
     # A connection with an isolation level replaces it.
     engine.create_scalar_function(DEFERS, lambda *_: False, 3, flags=apsw.SQLITE_INNOCUOUS)
-    _decimals.install(engine)
+    decimals.install(engine)
     engine.set_commit_hook(file.begin_commit, id=_Vfs)
     return engine

@@ -32,10 +32,10 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler
 from sqlalchemy.sql import operators
 from sqlalchemy.types import NullType
 
-from quorate.sql import _decimal_formulas as formulas
-from quorate.sql._decimal_formulas import Amount, Fragment
 from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older.transactions import FOR_UPDATE
+from quorate.sql.older import decimal_formulas as formulas
+from quorate.sql.older.decimal_formulas import Amount, Fragment
 
 _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", operators.mul: "*", operators.truediv: "/",
                                     operators.floordiv: "/", operators.mod: "mod"}  # fmt: skip
@@ -58,7 +58,7 @@ _EACH_SHORTENED: Final = "~~replace((~~REPL~~), '.000000', '')~~])"
 
 
 class _Arithmetic(Enum):
-    FUNCTIONS = auto()  # those of `_decimals`, in a statement that is compiled to be executed
+    FUNCTIONS = auto()  # those of `decimals`, in a statement that is compiled to be executed
     FORMULAS = auto()  # in the text of a query, which the application may put into a view for other clients
     PLAIN = auto()  # in definitions, and with `literal_binds`
 

@@ -1,4 +1,4 @@
-"""Decimal arithmetic on SQLite's numbers, as functions in Python. `_decimal_formulas` has the same in plain SQL.
+"""Decimal arithmetic on SQLite's numbers, as functions in Python. `decimal_formulas` has the same in plain SQL.
 
 An integer is exact. A float stands for its shortest digits, unless the last ones are the noise of earlier arithmetic.
 """

@@ -57,7 +57,7 @@ def are_too_large(*operands: Amount) -> bool:
 
 
 def call(operation: str, left: Amount, right: Amount) -> Amount:
-    """Return an operation as a call of `_decimals`, which names each operand once."""
+    """Return an operation as a call of `decimals`, which names each operand once."""
     value = fill(f"quorate_decimal('{operation}', {{0}}, {{1}})", left.value, right.value)
     return Amount(value, value, may_be_endless=True)
 

@@ -1,0 +1,1 @@
+"""What only the oldest backends need: `quorate.django.db` and `sqlite+quorate://`."""
