@@ -179,14 +179,12 @@ def test_the_cache_keeps_its_size_and_separates_databases():
 def test_blocks_that_only_look_like_trees_are_returned_as_they_are():
     class Stored(Pages):
         def __init__(self):
-            self.cache, self.renewals, self.fetched = CachedPages(PageCache(), b""), Renewals(), {}
-
-        def cached(self, _head, number):
-            return self.fetched.get(number)
+            self.cache, self.renewals = CachedPages(PageCache(), b""), Renewals()
 
         def blocks(self, _head, numbers, *_counts):
-            self.fetched |= {number: blocks[number] for number in numbers}
-            return self.fetched
+            for number in numbers:
+                self.cache.put(page_name(0, number, head.recent[number]), blocks[number])
+            return blocks
 
     def noise():
         header = bytes([rng.choice([0, 2, 5, 10, 13]), 0, 0, rng.choice([0, 0, 0, 99]), rng.randrange(20), 0, 0, 0])
@@ -194,6 +192,7 @@ def test_blocks_that_only_look_like_trees_are_returned_as_they_are():
         return (header + b"".join(word.to_bytes(4) for word in words) * 16)[:BLOCK_BYTES]
 
     for rng in map(random.Random, range(20)):
-        blocks, head = {number: noise() for number in range(200)}, Head(size_bytes=200 * BLOCK_BYTES)
+        blocks = {number: noise() for number in range(200)}
+        head = Head(size_bytes=200 * BLOCK_BYTES, recent=dict.fromkeys(blocks, b"some tag"))
         ahead = ReadAhead(Stored(), lambda result: result)
         assert all(ahead.block(head, number) == blocks[number] for number in rng.choices(range(200), k=300))
