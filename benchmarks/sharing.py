@@ -67,4 +67,4 @@ def copies_sent(process_count: int, megabytes: int, *more_options: str) -> float
                 raise subprocess.CalledProcessError(process.returncode, process.args)
             with file.open("rb") as copy:
                 assert hashlib.file_digest(copy, "sha256").hexdigest() == info.sha256, "a copy differs"
-        return (counters.info("stats")["total_net_output_bytes"] - before) / info.size_bytes
+        return int(counters.info("stats")["total_net_output_bytes"] - before) / info.size_bytes

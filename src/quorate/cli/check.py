@@ -21,12 +21,11 @@ On = Annotated[
 ResultsFile = Annotated[
     Path | None, typer.Option("--results", help="With --on: save results here, and resume from them.")
 ]
+History = Annotated[Path | None, typer.Argument(help="A recorded history; see docs/lab/checking-histories.md.")]
 
 
 def check(
-    history: Annotated[
-        Path | None, typer.Argument(help="A recorded history; see docs/lab/checking-histories.md.")
-    ] = None,
+    history: History = None,
     model: Annotated[
         str | None, typer.Option(help="kv, list-append, …; all: every consistency model; default: detected.")
     ] = None,

@@ -1,7 +1,7 @@
 """Lists of floats for the fast forms of aggregates. They have the results of the exact functions, which they call."""
 
 from array import array
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from quorate.sqlvalues.signatures import IMPLEMENTATIONS, function
 
@@ -11,7 +11,7 @@ class _Floats(array):  # type: ignore[type-arg]  # Python 3.11 cannot subscript 
     """Collects numbers without running Python code for each. It takes no NULL."""
 
     def __new__(cls) -> Self:
-        return super().__new__(cls, "d")
+        return cast("Self", super().__new__(cls, "d"))
 
     step = array.append
     inverse = array.remove

@@ -56,4 +56,4 @@ def _recreate(engine: apsw.Connection, catalog: Catalog, name: str, definition: 
         raise apsw.SQLError("the definition has other keys")
     engine.execute("DELETE FROM sqlite_schema WHERE rowid > ?", (last_rowid,))
     insert = "INSERT INTO sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?, ?, ?, ?, ?, ?)"
-    engine.executemany(insert, [(rowids[row[1]], *row) for row in created])
+    engine.executemany(insert, [(rowids[str(row[1])], *row) for row in created])
