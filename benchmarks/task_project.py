@@ -29,6 +29,13 @@ def declare(function: Any) -> Any:
     return app.task(function)
 
 
+def atomic(function: Any) -> Any:
+    """Run a task in a transaction, in the way that its system recommends."""
+    if SYSTEM == "quorate":
+        return importlib.import_module("quorate.django").exactly_once(function)
+    return transaction.atomic(function)
+
+
 def note(name: str, number: int) -> None:
     """Append the time to a file. All processes have the same monotonic clock."""
     with Path(name).open("a") as times:
@@ -54,7 +61,7 @@ def empty(number: int) -> None:
 
 
 @declare
-@transaction.atomic
+@atomic
 def row(number: int) -> None:
     """Insert a row."""
     note("started", number)
