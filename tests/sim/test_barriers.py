@@ -56,7 +56,7 @@ def test_a_loop_stays_in_step():
 def test_a_member_that_gave_up_does_not_count_and_an_error_does_not_wait():
     async def main(db):
         for _ in range(2):
-            with pytest.raises(TimeoutError):
+            with pytest.raises(TimeoutError, match="parties at the barrier"):
                 await db.barrier("step", 2, timeout=2).acquire()
         staying = asyncio.create_task(db.barrier("step", 2).acquire())
         with pytest.raises(KeyError):

@@ -180,7 +180,10 @@ class Lock:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._timeout_s):
                 return await self._obtain()
-        raise TimeoutError(f"the wait for {self._name.decode(errors='replace')!r} took over {self._timeout_s} s")
+        raise TimeoutError(f"the wait for {self._awaited()} took over {self._timeout_s} s")
+
+    def _awaited(self) -> str:
+        return repr(self._name.decode(errors="replace"))
 
     async def _obtain(self) -> tuple[int, float]:
         """Like `_take`, but wait for the lock if the caller wants that."""

@@ -34,9 +34,13 @@ class Barrier(Lock):
         key = f"quorate:barrier:{{{check_name(name, 'the name of a barrier')}}}".encode()
         super().__init__(db.executor, key, lease, parties, timeout=timeout, releases=db.releases, keeper=db.keeper)
         self._db = db
+        self._given_name = name
         # A name is printable, so the keys of no other barrier begin like this.
         self._prefix = key + b"\n"
         self._last_epoch = _WAITING
+
+    def _awaited(self) -> str:
+        return f"{self._party_count} parties at the barrier {self._given_name!r}"
 
     async def _obtain(self) -> tuple[int, float]:
         epoch, ends_at = await super()._obtain()

@@ -94,7 +94,15 @@ class WriteLock(Lock):
         return [other for other in places if other < epoch]
 
     async def _obtain(self) -> tuple[int, float]:
-        epoch, ends_at = await self._take()
+        try:
+            epoch, ends_at = await self._take()
+        except Refused as cause:
+            if "is in use with" not in str(cause):  # this refusal has no error code of its own
+                raise
+            name = self._awaited()
+            raise Refused(
+                f"{name} is in use with `lock` or `semaphore`; use `write_lock` beside `read_lock`"
+            ) from cause
         places = await read_places(self._db, self._name)
         if epoch in places and not self._obstacles(places, epoch):
             return epoch, ends_at
