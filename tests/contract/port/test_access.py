@@ -170,6 +170,7 @@ def test_a_statement_cannot_take_the_memory_or_the_disk_of_the_node(make_cluster
     code = f"""from quorate.sql.port.resources import *
 adjust_limits(PortSettings("", (), False, False, 1 << 30, {reserve_bytes}))
 Path({str(tmp_path / "file")!r}).write_text("x")"""
+    code = "from pathlib import Path\n" + code
     assert b"File too large" in subprocess.run([sys.executable, "-Bc", code], capture_output=True, check=False).stderr
     cluster = start_with_ports(make_cluster(1, extra=f"[limits]\npostgresql_memory_bytes_max = {128 << 20}"))
     with connect(url_of(cluster.nodes[1])) as connection:
