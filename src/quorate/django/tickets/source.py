@@ -128,6 +128,18 @@ def _is_for_tests(database: dict[str, Any]) -> bool:
     return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
 
 
+def _run_beside_flushes(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) -> tickets.Rows:
+    """Run a statement during tests, whose runner truncates all tables at any moment and in any order.
+
+    A site does without this transaction: a process that is paused before its COMMIT would keep tickets from the others.
+    """
+    run_on(wrapper, tickets.statements.BEGIN)
+    run_on(wrapper, tickets.statements.LOCK_BOTH_TABLES)
+    rows = run_on(wrapper, statement, *parameters)
+    run_on(wrapper, "COMMIT")
+    return rows
+
+
 class _OwnConnection:
     """A connection beside those that Django manages."""
 
@@ -144,11 +156,14 @@ class _OwnConnection:
             self._run: tickets.RunStatement = functools.partial(run_on, self._wrapper)
             if self._source.is_postgresql:
                 self._run = tickets.in_read_committed(self._run)
+        if not _is_testing():
+            return self._run(statement, *parameters)
         try:
+            if self._source.is_postgresql and statement in tickets.statements.OF_BOTH_TABLES:
+                return _run_beside_flushes(self._wrapper, statement, *parameters)
             return self._run(statement, *parameters)
         finally:
-            if _is_testing():  # PostgreSQL neither drops nor clones a database that has connections
-                self.close()
+            self.close()  # PostgreSQL neither drops nor clones a database that has connections
 
     def close(self) -> None:
         wrapper = self._wrapper

@@ -102,3 +102,17 @@ READ_ERRORS: Final = "SELECT id, state, error FROM quorate_tickets WHERE error >
 
 SLOW: Final = frozenset([MAKE_DUE, COUNT_STATES, READ_ERRORS, READ_PAYLOAD])
 """Their time grows with the table or with a payload."""
+
+OF_BOTH_TABLES: Final = frozenset(
+    [READ, READ_LINES, TAKE_DUE, DELETE_DONE, TAKE_RECEIPTS, LOOK_UP, COUNT_EVIDENCE, CLOSE_TICKET, CLOSE_TICKETS]
+)
+"""They hold one table while they wait for the other, so they can deadlock with a TRUNCATE of both."""
+LOCK_BOTH_TABLES: Final = """DO $$ BEGIN LOOP
+    BEGIN
+        LOCK TABLE quorate_tickets, quorate_receipts IN ACCESS SHARE MODE NOWAIT;
+        RETURN;
+    EXCEPTION WHEN lock_not_available THEN
+        PERFORM pg_sleep(0.01);
+    END;
+END LOOP; END $$"""
+"""It holds neither table while it waits."""
