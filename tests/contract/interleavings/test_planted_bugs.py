@@ -38,7 +38,7 @@ RARE_BUGS = [
     (StatementRun.remaining_rows, "if read_row", "if True or read_row", "a row that was deleted"),
     (LockTable.release, "self._wake(*keys)", "[*map(self._wake, keys)]", "a waiter does not overtake"),
     (Coordinator._advance, "if is_doubtful", "if False", "a statement does not wait for"),
-    (LockingStatement._maybe_lock_small, "self._release_unwanted(wanted)", "pass", "a statement does not wait with"),
+    (LockingStatement._maybe_lock_small, "self._misplaced_keys(wanted)", "set()", "a statement does not wait with"),
     (StatementRun.obstacles, "if one.old and one.new:", "if False:", "an update waits"),
     (Coordinator._maybe_take_row, "self.locks.release", "slice", "a waiter for a parent"),
     (Planner._new_plan, " and plan.targets[0].row_mode", "", "FOR KEY SHARE"),

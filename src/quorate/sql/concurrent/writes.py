@@ -1,13 +1,13 @@
 """Runs a statement that writes or locks rows, until it has its locks and its rows are unchanged since its snapshot.
 
 Under read committed, a statement whose snapshot is stale runs again on the current version, and keeps its locks
-meanwhile. At the other levels the snapshot stays, and a changed row fails the transaction.
+unless it has to wait again. At the other levels the snapshot stays, and a changed row fails the transaction.
 """
 
 import sqlite3
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, Final
 
 import apsw
@@ -37,7 +37,8 @@ from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import Head, TableFacts, View, messages
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
-_RELEASING_RUN_COUNT: Final = 3
+_NOWAIT: Final = messages.Patience.NOWAIT
+_YIELD_COUNT_MAX: Final = 20
 _REFUSAL_COUNT_MAX: Final = 20
 _REPEATED_COUNT_MAX: Final = 50_000
 _ABOUT_OTHER_ROWS: Final = (
@@ -63,7 +64,10 @@ class LockingStatement:
         self._run: StatementRun | None = None
         self._schema = b""
         transaction.pack_locks()
-        self._trail_count, self._run_count = len(self._locks.trail), 0
+        self._trail_count = len(self._locks.trail)
+        # See `_misplaced_keys`; and how often it has released them.
+        self._misplaced: set[str] = set()
+        self._yield_count = 0
         # How many large runs were in vain, because others had changed their rows.
         self._overtaken_count = 0
         # How often SKIP LOCKED has chosen a busy row.
@@ -72,6 +76,8 @@ class LockingStatement:
         self._is_fresh = False
         # Keys that stay locked although the last run may not need them.
         self._kept: messages.Keys = {}
+        # The rows that it has waited for. As in PostgreSQL, they stay locked even if they no longer match.
+        self._awaited: messages.Keys = {}
         self._passed: messages.Keys = {}
         # The answers which say that a snapshot that has to stay is stale.
         self._doubts: list[messages.LockAnswer] = []
@@ -98,7 +104,7 @@ class LockingStatement:
         finally:
             if self._run is not None and (table := self._run.plan.inserted) and self._run.plan.cache_count > 1:
                 self._space.cached_ids.take_back(table.name, self._run.ids[table])
-        self._locks.release(trail_count, self._kept)
+        self._locks.release(trail_count, self._kept | self._awaited)
         return run
 
     def _undo(self) -> None:
@@ -158,6 +164,7 @@ class LockingStatement:
         """Run the statement once, and return None if it has to run again."""
         space = self._space
         run = self._planned()
+        self._misplaced.clear()
         if run.plan.inserted is not None and not self._maybe_get_id_first(run, run.plan.inserted):
             return None
         began = self._clock.now()
@@ -287,7 +294,8 @@ class LockingStatement:
         if reading:  # with the first request, so that they need none of their own
             first = next(iter(wanted))
             wanted[first] = reading | wanted[first]
-        self._release_unwanted(wanted)
+        if len(self._locks.trail) > self._trail_count:
+            self._misplaced = self._misplaced_keys(wanted)
         if not self._maybe_lock(run, wanted):
             return None
         self._kept |= written | follow
@@ -311,18 +319,29 @@ class LockingStatement:
         self._kept |= keys
         return keys
 
-    def _release_unwanted(self, wanted: dict[messages.Patience, messages.Keys]) -> None:
-        """Do not wait with the keys of earlier runs. A statement that runs often keeps them, and so comes to an end."""
-        self._run_count += 1
-        if 1 < self._run_count <= _RELEASING_RUN_COUNT and len(self._locks.trail) > self._trail_count:
-            needed = {key: 0 for keys in wanted.values() for key in keys}
-            # A referenced value may now be in another row, whose holder must still be able to add a child.
-            if any("\0\0" in key and key not in self._locks.held for key in needed):
-                needed = {key: 0 for key in needed if not self._has_referenced_value_alone(key)}
-            self._locks.release(self._trail_count, self._kept | needed)
+    def _misplaced_keys(self, wanted: dict[messages.Patience, messages.Keys]) -> set[str]:
+        """Return the keys of earlier runs that the statement would not have yet if this run were its first.
 
-    def _has_referenced_value_alone(self, key: str) -> bool:
-        return messages.REFERENCES + "\0" in key and self._locks.held.get(key, 0) >= messages.LOCK
+        It must not wait with them. An upsert that has tried to insert has the key of its value, and may now find a row
+        whose holder needs that key to delete it. A sorted query may now find a row before those that it has, whose
+        holder goes on in the same order. PostgreSQL has neither deadlock.
+
+        They are released only for a wait, because they keep others from making the next run stale too. A statement that
+        has done that often keeps its rows, and so comes to an end.
+        """
+        held = self._locks.held
+        misplaced = {key for key, _ in self._locks.trail[self._trail_count :] if "\0" in key and key not in self._kept}
+        rows = (key for keys in wanted.values() for key in keys if "\0" in key)
+        misplaced.difference_update(takewhile(lambda key: key in held or key in self._passed, rows))
+        if self._yield_count >= _YIELD_COUNT_MAX:
+            return {key for key in misplaced if "\0\0" not in key}
+        return misplaced
+
+    def _release_misplaced(self) -> None:
+        marks.hit("sql: a statement gave up locks before a wait")
+        self._yield_count += 1
+        own = self._locks.trail[self._trail_count :]
+        self._locks.release(self._trail_count, {key: mode for key, mode in own if key not in self._misplaced})
 
     def _missing(self, keys: messages.Keys) -> messages.Keys:
         """Return the keys that need a request, after their groups. Those tell of commits that locked whole tables."""
@@ -406,6 +425,9 @@ class LockingStatement:
 
     def _ask(self, run: StatementRun, request: messages.LockRequest) -> messages.LockAnswer:
         request.snapshot = self._space.head.tag
+        must_yield = request.patience is _WAIT and bool(self._misplaced)
+        if must_yield:
+            request.patience = _NOWAIT
         if not self._is_fresh:
             request.tables = () if run.is_decided_by_keys else run.plan.tables
             request.patience = request.patience or messages.Patience.IF_VALID
@@ -413,24 +435,30 @@ class LockingStatement:
         is_outdated = answer.head is not None and self._may_move
         if not answer.busy:
             self._passed |= {key: mode for key, mode in request.keys.items() if mode == messages.PASS}
-        elif request.patience is messages.Patience.NOWAIT and not is_outdated:
+        elif must_yield:
+            self._release_misplaced()
+        elif request.patience is _NOWAIT and not is_outdated:
             raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
         elif request.patience is _SKIP:
-            run.busy |= {key: mode for key, mode in answer.busy.items() if "\0" in key}
-            self._refusal_count += 1
-            if self._refusal_count == _REFUSAL_COUNT_MAX:
-                run.busy_rows = BusyRows(self._locks)
-            if tables := {key: messages.SHARE for key in answer.busy if "\0" not in key}:
-                self._locks.ask(messages.LockRequest(keys=tables))
+            self._skip(run, answer.busy)
         self._is_fresh |= bool(request.tables) or is_outdated
         return answer
+
+    def _skip(self, run: StatementRun, busy: messages.Keys) -> None:
+        """Make the next run skip some rows, and wait for the tables among the keys."""
+        run.busy |= {key: mode for key, mode in busy.items() if "\0" in key}
+        self._refusal_count += 1
+        if self._refusal_count == _REFUSAL_COUNT_MAX:
+            run.busy_rows = BusyRows(self._locks)
+        if tables := {key: messages.SHARE for key in busy if "\0" not in key}:
+            self._locks.ask(messages.LockRequest(keys=tables))
 
     def _stays_valid(self, run: StatementRun, answer: messages.LockAnswer) -> bool:
         if answer.head is not None and self._may_move:
             run.undo()
             self._space.move(self._tx.head_in(answer))
-            if answer.has_waited:  # as in PostgreSQL, a row stays locked even if it no longer matches
-                self._kept |= run.remaining_rows(answer.changed or {})
+            if answer.has_waited:
+                self._awaited |= run.remaining_rows(answer.changed or {})
             self._is_fresh, self._obstacles = True, None
             return False
         if answer.head is not None and (answer.has_waited or not answer.busy):
