@@ -50,6 +50,7 @@ WRITES = {
         "ALTER TABLE log ADD EXCLUDE (n WITH =)",
         "INSERT INTO log (n) SELECT id FROM a ON CONFLICT DO NOTHING",
     ),
+    "locks at once": ("", "SELECT * FROM a FOR UPDATE NOWAIT"),
     "locks": ("", "SELECT * FROM a FOR UPDATE"),
 }
 
@@ -89,7 +90,7 @@ def test_rows_do_not_stay_in_memory(db, monkeypatch, name):
         (key_uses, "PART_KEY_COUNT"),
         (runs, "PART_KEY_COUNT"),
         (triggered_writes, "_BATCH_COUNT"),
-        (writes, "_REPEATED_COUNT_MAX"),
+        (writes, "_IN_MEMORY_COUNT_MAX"),
         (driver, "_ITEM_COUNT"),
     ):
         monkeypatch.setattr(module, limit, 100)

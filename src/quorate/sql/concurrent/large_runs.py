@@ -17,6 +17,7 @@ import apsw
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.following import MissingLogError, commits_between
+from quorate.sql.concurrent.holder import describe_wait
 from quorate.sql.concurrent.key_uses import KeyParts, KeyUses
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.packs import in_parts
@@ -26,6 +27,7 @@ from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.transaction import PACK_KEY_COUNT, RowTransaction, current_head
 from quorate.sql.concurrent.visits import check_actions
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import lock_timeout
 from quorate.sqlcore import Head, RowDiffersError, View, messages
 
 ROW_COUNT_MIN: Final = 4_000
@@ -95,14 +97,34 @@ class LargeRunLocks:
             self.lock(others | keys)
             self.uses.add({key: messages.WRITE for key in keys if "\0" not in key}, deferred)
 
-    def lock(self, keys: messages.Keys) -> None:
-        """Lock some keys, which include their groups."""
+    def lock(self, keys: messages.Keys, patience: messages.Patience = messages.Patience.WAIT) -> messages.Keys:
+        """Lock some keys, which include their groups. Return busy ones if it has not got them all."""
         locks = self._tx.locks
         trail_count = len(locks.trail)
-        for answer in self._tx.lock_part(keys, self._tx.space.head.tag):
+        busy: messages.Keys = {}
+        for answer in self._tx.lock_part(keys, self._tx.space.head.tag, patience):
+            if answer.busy and patience is messages.Patience.NOWAIT:
+                raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
+            busy |= answer.busy
             self._note(answer)
         self._kept.update(locks.trail[trail_count:])
         self._kept.update((key, mode) for key, mode in keys.items() if key in locks.held)
+        return busy
+
+    def lock_free_rows(self, parts: KeyParts, patience: messages.Patience) -> messages.Keys:
+        """Lock rows without waiting, and return the keys that the next run has to skip.
+
+        It goes on after a refusal. Beside other writers, each new run would otherwise find another row busy.
+        """
+        skipped: messages.Keys = {}
+        for part in parts:
+            keys = part
+            while busy := self.lock(keys, patience):
+                skipped |= busy
+                if any("\0" not in key for key in busy):
+                    return skipped
+                keys = _without_rows(keys, busy)
+        return skipped
 
     def _note(self, answer: messages.LockAnswer) -> None:
         changed = answer.changed or {}
@@ -133,6 +155,17 @@ class LargeRunLocks:
                 if one.old is None and one.table in supplies and supplies[one.table].has_lock_of(one.new_rowid):
                     keys.pop(messages.row_key(one.table, one.new_rowid), None)
             yield keys, deferred
+
+
+def _without_rows(keys: messages.Keys, busy: messages.Keys) -> messages.Keys:
+    """Leave out the rows that have a busy key. The keys of referenced values follow that of their row."""
+    rows: list[messages.Keys] = [{}]
+    for key, mode in keys.items():
+        if "\0\0" in key:
+            rows.append({})
+        rows[-1][key] = mode
+    groups = {key: mode for key, mode in keys.items() if "\0" not in key}
+    return groups | {key: mode for row in rows if row.keys().isdisjoint(busy.keys()) for key, mode in row.items()}
 
 
 def lock_newcomers(tx: RowTransaction, run: StatementRun, snapshot: Head) -> None:

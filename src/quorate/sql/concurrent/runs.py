@@ -182,13 +182,17 @@ class StatementRun:
 
     def is_repeated(self, outcome: object) -> bool:
         """Return whether a run on the shown state has the same outcome. It is taken back."""
+        return self.maybe_repeat() and self.outcome == outcome
+
+    def maybe_repeat(self) -> bool:
+        """Run it with the earlier results of functions, and take it back. Return False if it needs other ones."""
         try:
             self.start()
         except LookupError:  # see `ReadLog.recorded`
             return False
         finally:
             self.undo()
-        return self.outcome == outcome
+        return True
 
     def log_entries(self) -> RowLog:
         """Return its changes, without the lock of a row that an upsert has then updated."""

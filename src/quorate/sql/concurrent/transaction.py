@@ -19,8 +19,9 @@ from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.read_locks import UnlockedReads
 from quorate.sql.concurrent.row_keys import add_referenced
 from quorate.sql.concurrent.runs import StatementRun
-from quorate.sql.concurrent.spooled import RowLog
+from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
+from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.concurrent.temporary_tables import BEGINNING
 from quorate.sql.concurrent.visits import Visit
 from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
@@ -68,7 +69,7 @@ class ShownResult:
     # Returns whether the shown state gives the same result; None if that cannot be tried.
     is_repeated: Callable[[], bool] | None
     # Its `took_s` says how long a repetition will take.
-    source: SeenResult | StatementRun | None = None
+    source: SeenResult | StatementRun | StoredRun | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -88,6 +89,8 @@ class RowTransaction:
     steps: list[Step] = field(default_factory=list)
     uses: KeyUses = field(default_factory=KeyUses)
     results: list[ShownResult] = field(default_factory=list)
+    # For each `StoredRun` among them.
+    result_file: ScratchFile = field(default_factory=ScratchFile)
     # What SET has said: a name, a value or None for the default, and whether it is local.
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
     # Those of deferred triggers; see `sql/typed/routines/firing.py`.
@@ -158,7 +161,7 @@ class RowTransaction:
         self,
         tables: tuple[str, ...],
         is_repeated: Callable[[], bool] | None,
-        source: SeenResult | StatementRun | None = None,
+        source: SeenResult | StatementRun | StoredRun | None = None,
     ) -> None:
         """Add a result. Beyond a limit, only its tables are kept."""
         if len(self.results) < _READ_COUNT_MAX:
@@ -207,7 +210,9 @@ class RowTransaction:
                     later.trail_count += len(locks.trail) - length
         self._unpacked_count = len(locks.held)
 
-    def lock_part(self, keys: messages.Keys, snapshot: bytes = b"") -> list[messages.LockAnswer]:
+    def lock_part(
+        self, keys: messages.Keys, snapshot: bytes = b"", patience: messages.Patience = messages.Patience.WAIT
+    ) -> list[messages.LockAnswer]:
         """Lock a part of many keys, with their groups, in packs as far as possible."""
         locks = self.locks
         answers = []
@@ -218,7 +223,7 @@ class RowTransaction:
         whole = tuple(key + "\0" for key in groups if locks.held.get(key) == messages.WRITE)
         raised = {key: mode for key, mode in keys.items() if locks.held.get(key, mode) < mode}
         new = {key: mode for key, mode in keys.items() if key not in locks.held and not key.startswith(whole)}
-        request = partial(messages.LockRequest, snapshot=snapshot)
+        request = partial(messages.LockRequest, snapshot=snapshot, patience=patience)
         if raised:
             answers += [locks.ask(request(keys=groups | part)) for part in in_parts(raised)]
         if new:

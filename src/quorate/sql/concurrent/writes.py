@@ -6,6 +6,7 @@ unless it has to wait again. At the other levels the snapshot stays, and a chang
 
 import sqlite3
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, takewhile
 from typing import Any, Final
@@ -28,6 +29,7 @@ from quorate.sql.concurrent.read_locks import reader_keys
 from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.side_views import side_view
+from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.visits import Visit, check_actions
 from quorate.sql.concurrent.workspace import is_about_foreign_key
@@ -40,7 +42,7 @@ _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _NOWAIT: Final = messages.Patience.NOWAIT
 _YIELD_COUNT_MAX: Final = 20
 _REFUSAL_COUNT_MAX: Final = 20
-_REPEATED_COUNT_MAX: Final = 50_000
+_IN_MEMORY_COUNT_MAX: Final = 10_000
 _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
     apsw.SQLITE_CONSTRAINT_PRIMARYKEY,
@@ -195,12 +197,7 @@ class LockingStatement:
         # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
         may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
         if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
-            # The batches of a large write with triggers would together keep all its rows in memory.
-            is_late_batch = self._steps is not None and len(self._items) > 1 and len(space.log) > _REPEATED_COUNT_MAX
-            if run.plan.reads_temporary or is_late_batch:
-                self._tx.note_result(run.plan.tables, None)
-            else:
-                self._tx.note_result(run.plan.tables, partial(run.is_repeated, run.outcome), run)
+            self._note_result(run)
         if run.error is not None:
             self.has_rolled_back = has_rolled_back
             raise run.error
@@ -214,6 +211,19 @@ class LockingStatement:
         if run.guards or (run.conflicts and any(one.is_lock for one in entries)):
             self._locks.has_guards = True
         return run
+
+    def _note_result(self, run: StatementRun) -> None:
+        """Keep what the commit needs to find out whether the outcome still holds."""
+        tx = self._tx
+        if run.plan.reads_temporary:
+            tx.note_result(run.plan.tables, None)
+            return
+        if len(self._items) > 1 and len(self._space.log) > _IN_MEMORY_COUNT_MAX and run.error is None:
+            with suppress(ValueError):
+                stored = StoredRun(self._space, run, self._items, self._steps, tx.result_file)
+                tx.note_result(run.plan.tables, stored.is_repeated, stored)
+                return
+        tx.note_result(run.plan.tables, partial(run.is_repeated, run.outcome), run)
 
     # -- large runs --------
 
@@ -230,7 +240,7 @@ class LockingStatement:
         has_right_ids = large.maybe_get_ids()
         if not self._is_fresh and not run.is_decided_by_keys and not self._maybe_get(run, messages.LockRequest()):
             return None
-        if not has_right_ids or not self._maybe_lock_impatient(run):
+        if not has_right_ids or not self._maybe_lock_impatient(run, large):
             return None
         whole = dict.fromkeys(run.plan.locked_tables, messages.WRITE)
         for keys in chain(run.guards.get(_WAIT, ()), [whole]):
@@ -265,10 +275,18 @@ class LockingStatement:
             lock_newcomers(self._tx, run, snapshot)
         return None
 
-    def _maybe_lock_impatient(self, run: StatementRun) -> bool:
-        """Get the keys of NOWAIT and SKIP LOCKED. They are not packed yet, because the next run may want others."""
-        impatient = {patience: parts for patience, parts in run.guards.items() if patience is not _WAIT}
-        return all(self._maybe_lock(run, {patience: keys}) for patience, parts in impatient.items() for keys in parts)
+    def _maybe_lock_impatient(self, run: StatementRun, large: LargeRunLocks) -> bool:
+        """Get the keys of NOWAIT and SKIP LOCKED. A few are not packed, because the next run may want others."""
+        for patience, parts in run.guards.items():
+            if patience is _WAIT:
+                continue
+            if parts.earlier is None:
+                if not self._maybe_lock(run, {patience: parts.latest}):
+                    return False
+            elif busy := large.lock_free_rows(parts, patience):
+                self._skip(run, busy)
+                return False
+        return True
 
     # -- locks --------
 
