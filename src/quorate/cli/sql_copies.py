@@ -59,16 +59,14 @@ def copy_postgresql(
     except ImportError as cause:
         raise UsageError(f"a copy with PostgreSQL needs psycopg: install the extra `postgresql` ({cause})") from cause
     database, report = for_copy(open_, must_exist=not imports), _Report()
+    typed = open_(dialect="postgresql", isolation=None, isolation_level=None, statement_timeout=0, idle_timeout=0)
     with report.bar:
         if imports:
-            typed = open_(
-                dialect="postgresql", isolation=None, isolation_level=None, statement_timeout=0, idle_timeout=0
-            )
             counts = moving.import_postgresql(
                 url, typed, database, report, replace=replace, is_partial=is_partial, may_differ=may_differ
             )
         else:
-            counts = moving.export_postgresql(url, database, report, replace=replace, is_partial=is_partial)
+            counts = moving.export_postgresql(url, typed, database, report, replace=replace, is_partial=is_partial)
     places = f"from PostgreSQL into {database.name}" if imports else f"from {database.name} into PostgreSQL"
     echo(f"copied and verified {sum(counts.values()):,} rows {places}")
 

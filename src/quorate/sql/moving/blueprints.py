@@ -5,9 +5,11 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from quorate.kernel.errors import UsageError
+from quorate.sql.moving.drift import PrintedSchema, describe_drift
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.sequences import SequenceRow
+from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
 
@@ -92,6 +94,17 @@ class Blueprint:
         self.sequences[row.name] = row
         self.add_named("sequence", row.name, f"AS {row.type} {sequence_options(row)}")
 
+    def add_ownership(self, sequence: str, table: str, column: str) -> None:
+        """Add OWNED BY, on which `pg_get_serial_sequence`, TRUNCATE and DROP rely."""
+        statement = f"ALTER SEQUENCE {quoted(sequence)} OWNED BY {quoted(table)}.{quoted(column)}"
+        self.after_tables.append(Definition(table, f"own sequence of column {column} of {table}", statement))
+
+    def add_serial_options(self, table: str, column: str, options: str) -> None:
+        """Add ALTER SEQUENCE for a serial column. The target chooses the name of its sequence."""
+        sequence = f"pg_get_serial_sequence({literal(quoted(table))}, {literal(column)})"
+        statement = "DO " + literal(f"BEGIN EXECUTE 'ALTER SEQUENCE ' || {sequence} || ' {options}'; END")
+        self.after_tables.append(Definition(table, f"own sequence of column {column} of {table}", statement))
+
     def add_constraint(self, table: str, name: str, text: str) -> None:
         """Add a constraint other than the primary key."""
         statement = f"ALTER TABLE {quoted(table)} ADD CONSTRAINT {quoted(name)} {text}"
@@ -136,6 +149,11 @@ def sequence_options(row: SequenceRow) -> str:
     return f"START WITH {row.start} INCREMENT BY {row.increment} {bounds}" + " CYCLE" * row.cycles
 
 
+def fits_serial(row: SequenceRow) -> bool:
+    """Return whether a sequence has the options that a serial column gives it."""
+    return sequence_options(row) == sequence_options(new_sequence(row.name, f"AS {row.type}"))
+
+
 def _clauses(column: ColumnDefinition) -> dict[str, str]:
     options = column.identity_options and f"({column.identity_options})"
     clauses = {
@@ -165,11 +183,15 @@ class SchemaBuilder:
     def __init__(self, source: Blueprint, target: Blueprint, attempt: Callable[[str], str]) -> None:
         """`attempt` runs a statement. If that fails, it has no effect, and the result is the reason."""
         self._source, self._existing, self._attempt = source, target.names, attempt
+        for table, column in source.counters.keys() & target.counters.keys():
+            self._existing.add(target.counters[table, column].name or chosen_name(table, [column], "seq"))
         self.losses = list(source.losses)
         # Django makes a second index for LIKE, which we do not need.
         named = {one.what for one in target.after_tables}
         others = (one for one in source.after_tables if one.what not in named and not one.what.endswith("_like"))
         self._unmatched = [one for one in others if one.owner in target.tables]
+        self._drift: list[str] = []
+        self._skipped_migrations: list[str] = []
         # With these the copy is whole, but some queries give other answers.
         self.differences: list[str] = []
         # The user has to remove these.
@@ -232,15 +254,24 @@ class SchemaBuilder:
         if names := [name for name in filled if name not in _OF_MIGRATIONS]:
             self.obstacles.append(f"the target has rows in {', '.join(names)}; give --replace to overwrite them")
 
-    def check_migrations(
-        self, source: Callable[[str], list[tuple[str]]], target: Callable[[str], list[tuple[str]]]
-    ) -> None:
+    def compare_definitions(self, source: PrintedSchema, target: PrintedSchema) -> None:
+        """Note what the target defines differently, once it has all tables."""
+        self._drift = list(describe_drift(source, target, self._existing))
+
+    def check_migrations(self, source: Run, target: Run) -> None:
         """Note migrations that only one side has had. The copied history would not describe the target's tables."""
         for table, name in {"django_migrations": "app || '.' || name", "alembic_version": "version_num"}.items():
             if table in self._existing and table in self._source.tables:
                 query = f"SELECT {name} FROM {table}"
                 if ahead := sorted(row[0] for row in {*target(query)} - {*source(query)}):
                     self.obstacles.append(f"only the target has had the migration {ahead[0]}; run it on the source too")
+        if "django_migrations" in self._existing and "django_migrations" in self._source.tables:
+            # A long history also has migrations whose files or apps were removed, so only the last ones count.
+            query = "SELECT app, name FROM django_migrations"
+            last = dict(sorted(source(query)))
+            self._skipped_migrations = [
+                f"{app}.{last[app]}" for app, name in dict(sorted(target(query))).items() if last.get(app, "") > name
+            ]
 
     def conclude(
         self, report: MoveReport, tables: Container[str], *, is_partial: bool, may_differ: bool = False
@@ -250,6 +281,12 @@ class SchemaBuilder:
         for one in self._unmatched:
             if one.owner in tables:
                 report.note(f"note: the target keeps its own definition of {one.owner}, which has no {one.what}")
+        if not self.obstacles:  # those name the same columns
+            for text in self._drift:
+                report.note(f"note: {text}")
+        if self._drift or self._unmatched:
+            for name in self._skipped_migrations:
+                self.losses.append(f"the migration {name}: only the source has had it; run it on the target too")
         for text in self.losses:
             report.note(f"cannot copy {text}")
         for text in self.differences:

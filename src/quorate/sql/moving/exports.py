@@ -11,6 +11,7 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.files import snapshot
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, MoveReport, SchemaBuilder
+from quorate.sql.moving.drift import printed_schema
 from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, RowDigest, chunks, their_value
@@ -31,9 +32,13 @@ FROM pg_trigger WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid I
 
 
 def export_postgresql(
-    url: str, database: Database, report: MoveReport, *, replace: bool, is_partial: bool
+    url: str, typed: Database, database: Database, report: MoveReport, *, replace: bool, is_partial: bool
 ) -> dict[str, int]:
-    """Copy a database, and return the number of rows of each table. The connection has no isolation level."""
+    """Copy a database, and return the number of rows of each table.
+
+    Both connections are to the source: one with PostgreSQL's dialect, and one without an isolation level.
+    """
+    printed = printed_schema(lambda text: typed.execute(text).fetchall())
     database._file.install_library()
     with connected(url, "READ WRITE") as server, snapshot(database), database._using() as engine:
 
@@ -48,6 +53,7 @@ def export_postgresql(
         # Indexes and constraints are tried now, and built after the rows are there.
         with server.connection.transaction(force_rollback=True):
             later = [in_their_spelling(text) for text in builder.define(plan.after_tables)]
+            builder.compare_definitions(printed, printed_schema(server.run))
         target, sources = their_blueprint(server.run), row_sources(server.run)
         shared = {name: builder.shared_columns(table) for name, table in target.tables.items() if name in plan.tables}
         builder.check_migrations(run, server.run)

@@ -9,6 +9,7 @@ from quorate.common.sql_errors import DatabaseError
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, MoveReport, SchemaBuilder
+from quorate.sql.moving.drift import printed_schema
 from quorate.sql.moving.id_positions import keep_position
 from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
@@ -139,6 +140,8 @@ def _prepare(
         )
         codec = RowCodec(name, [ours for _, ours in pairs])
         loads.append(TableLoad(database, catalog, table, codec, query, count, report))
+    printed = printed_schema(lambda text: typed.execute(text).fetchall())
+    builder.compare_definitions(printed_schema(server.run), printed)
     run(CREATE_PROGRESS)
     begin = f"INSERT OR IGNORE INTO {PROGRESS_TABLE} (name) VALUES (?) RETURNING 1"
     new = [load.table.name for load in loads if run(begin, (load.table.name,))]

@@ -2,13 +2,15 @@
 
 from msgspec.structs import replace
 
-from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition
+from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options
 from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
-from quorate.sql.typed.schema.identities import rowid_column, sequence_of
+from quorate.sql.typed.schema.identities import first_id, rowid_column, sequence_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
+from quorate.sql.typed.schema.resolution import with_column
+from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, quoted
@@ -56,6 +58,30 @@ def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
             plan.add_constraint(table.name, one.name, one.source)
 
 
+def _add_counters(
+    plan: Blueprint, run: Run, catalog: Catalog, table: TableDefinition, sequences: dict[str, SequenceRow]
+) -> None:
+    """Add where the columns of a table get their numbers. Remove the sequences that a column creates itself."""
+    owns_sequences = bool(owned_sequences(catalog, table.name))
+    for column, planned in zip(table.columns, plan.tables[table.name].columns, strict=True):
+        if owns_sequences:
+            for name in owned_sequences(catalog, table.name, column.name):
+                plan.add_ownership(name, table.name, column.name)
+        if column == rowid_column(table):
+            plan.counters[table.name, column.name] = _ids(run, catalog, table.name, column.name)
+            if column.identity == "serial" and first_id(column) != 1:
+                plan.add_serial_options(table.name, column.name, f"START WITH {first_id(column)}")
+        elif own := sequence_of(column):
+            # After ALTER SEQUENCE, only the sequence has the current options.
+            row = sequences.pop(Reader(own).table_name())
+            plan.counters[table.name, column.name] = row
+            if column.identity != "serial":
+                current = replace(planned, identity_options=sequence_options(row))
+                plan.tables[table.name] = with_column(plan.tables[table.name], current)
+            elif not fits_serial(row):
+                plan.add_serial_options(table.name, column.name, f"AS {row.type} {sequence_options(row)} RESTART")
+
+
 def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
     """Return the blueprint. `run` takes statements of SQLite."""
     plan, sequences = Blueprint(), all_sequences(run)
@@ -82,16 +108,12 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
             plan.add_materialized(table.name, rest, is_populated=table.is_populated)
         elif table.kind == "table":
             _add_table(plan, run, table)
+            _add_counters(plan, run, catalog, table, sequences)
         elif table.is_typed:
             plan.add_named("view", table.name, f"{listed(one.name for one in table.columns)} AS {table.query}")
         else:
             plan.losses.append(f"{table.name}: only SQLite knows what this view or virtual table means")
         plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]
-        for column in table.columns:
-            if column == rowid_column(table):
-                plan.counters[table.name, column.name] = _ids(run, catalog, table.name, column.name)
-            elif own := sequence_of(column):
-                plan.counters[table.name, column.name] = sequences.pop(Reader(own).table_name())
     for row in sequences.values():
         plan.add_sequence(row)
     for function in catalog.routines.functions.values():

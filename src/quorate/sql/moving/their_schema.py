@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.sql.moving.blueprints import Blueprint, Definition, sequence_options
+from quorate.sql.moving.blueprints import Blueprint, Definition, fits_serial, sequence_options
 from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.sequences import Run, SequenceRow
 from quorate.sql.typed.syntax import Reader, literal
@@ -123,7 +123,7 @@ def _read_sequences(run: Run, plan: Blueprint, columns: dict[tuple[str, str], Co
         call, owner = f"nextval({literal(spelled)}::regclass)", columns.get((table, name))
         users = [key for key, column in columns.items() if call in column.default]
         plan.counters |= {key: row for key in users if columns[key].default == call}
-        is_plain = (row.increment, row.lowest, row.start, row.cycles) == (1, 1, 1, False)
+        is_plain = fits_serial(row)
         if owner and owner.identity:
             plan.counters[table, name] = row
             columns[table, name] = replace(owner, identity_options=sequence_options(row))
@@ -131,6 +131,8 @@ def _read_sequences(run: Run, plan: Blueprint, columns: dict[tuple[str, str], Co
             columns[table, name] = replace(owner, identity="serial", default="")
         else:
             plan.add_sequence(row)
+            if owner:
+                plan.add_ownership(row.name, table, name)
 
 
 def their_blueprint(run: Run) -> Blueprint:
