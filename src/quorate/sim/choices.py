@@ -60,7 +60,7 @@ class Choices:
 
     def stream(self, *name: object) -> Stream:
         """Return the stream for a purpose. The same name always gives the same stream, in its current state."""
-        text = "/".join(str(part) for part in name)
+        text = "/".join(map(str, name))
         stream = self._streams.get(text)
         if stream is None:
             stream = self._streams[text] = Stream(text, self._source(text))

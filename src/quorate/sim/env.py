@@ -20,20 +20,25 @@ class SimClock:
         self._incarnation = incarnation
         self._host = incarnation.host
         self._loop = incarnation.loop
+        self._scheduler = incarnation.host.world.scheduler
 
     def now(self) -> Instant:
         """Return monotonic time in nanoseconds."""
-        # Not through the loop, because servers read this clock several times in each step.
-        return Instant(self._host.time.local(self._host.departs_at()))
+        # Servers read this clock several times in each step, so it calls neither `Host.departs_at` nor `Instant`.
+        true = self._scheduler.now
+        running = self._host.incarnation
+        if running is not None and running.busy_until > true:
+            true = running.busy_until
+        return self._host.time.local(true)  # type: ignore[return-value]
 
     def wall_ns(self) -> int:
         """Return nanoseconds since 1970 by this host's wall clock."""
-        return self._loop.wall_ns()
+        return self.now() + self._host.time.wall_offset_ns
 
     def call_after(self, after: Duration, callback: Callable[[], None]) -> Timer:
         """Call back exactly after this duration by `now`, or later if the host is stalled."""
         self._incarnation.check()
-        return self._loop.call_at_ns(self._loop.time_ns() + max(0, after), callback)
+        return self._loop.call_at_ns(self.now() + max(0, after), callback)
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Call back after the callbacks that are already due."""

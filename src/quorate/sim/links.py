@@ -88,11 +88,11 @@ class Links:
     def delay(self, source: int, target: int, *, now: int, byte_count: int) -> int:
         """Return the delay of one packet of a stream, without loss."""
         policy = self.policy_of(source, target)
-        delay = policy.latency
+        delay: int = policy.latency
         if policy.jitter:
-            delay = Duration(delay + int(self.dice(source, target).draw() * policy.jitter))
+            delay += int(self.dice(source, target).draw() * policy.jitter)
         if policy.bytes_per_second:
-            delay = Duration(delay + self._queue(source, target, policy, now, byte_count))
+            delay += self._queue(source, target, policy, now, byte_count)
         return delay
 
     def stream_delay(self, source: int, target: int, *, now: int, byte_count: int) -> int:

@@ -5,6 +5,7 @@ holds the writing end of that pipe too. Here only the child holds its end, so it
 """
 
 import atexit
+import gc
 import os
 import pickle
 import signal
@@ -65,6 +66,7 @@ class WorkerProcess:
 
 def _serve(connection: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.freeze()  # collections would visit the fork server's modules again and again, and copy their pages
     requests: SimpleQueue[bytes] = SimpleQueue()
 
     # A thread reads, so that the parent can always write, and its end is noticed during a call.
