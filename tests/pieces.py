@@ -1,6 +1,6 @@
 """Run `make soak` and `make acceptance` in pieces, and continue a run that has stopped.
 
-A piece is a file of tests, or the simulator's campaign. Each has a journal and a log in `.cache/pieces/SUITE`. This
+A piece is a file of tests, or a campaign of new seeds. Each has a journal and a log in `.cache/pieces/SUITE`. This
 module is also a plugin of the pytest process that runs a file: it records each test, and leaves out those that passed.
 
 Exit status 0: all selected pieces passed; 1: one failed; 2: wrong arguments; 3: some remain.
@@ -25,7 +25,11 @@ from pathlib import Path
 
 import pytest
 
-CAMPAIGN = "campaign"
+# The pieces that try new seeds, and their commands. They share the hours equally.
+CAMPAIGNS = {
+    "campaign": ("quorate", "sim", "--level=all", "--turns"),
+    "campaign-scenarios": ("tests.sim.scenarios",),
+}
 # The campaign's time is recorded this often, so a kill loses no more.
 SLICE_S = 600
 # A test that takes longer hangs. It fails, and the other pieces run.
@@ -129,7 +133,7 @@ def names_of(suite: str) -> list[str]:
     if suite == "acceptance":
         return sorted(map(str, acceptance))
     others = set(Path("tests").rglob("test_*.py")) - acceptance
-    return [CAMPAIGN, *sorted(str(path) for path in others if re.search(rb"soak|\bsearches\b", path.read_bytes()))]
+    return [*CAMPAIGNS, *sorted(str(path) for path in others if re.search(rb"soak|\bsearches\b", path.read_bytes()))]
 
 
 def current_commit() -> str:
@@ -147,8 +151,8 @@ def run_tests(piece: Piece, path: str, deadline: float) -> None:
     piece.record(Result(outcomes.get(status, "failed"), commit, time.monotonic() - began))
 
 
-def run_campaign(piece: Piece, hours: float, deadline: float) -> None:
-    """Continue the campaign. After a failure or on another commit, its time begins again, with the same seeds.
+def run_campaign(piece: Piece, command: tuple[str, ...], hours: float, deadline: float) -> None:
+    """Continue a campaign. After a failure or on another commit, its time begins again, with the same seeds.
 
     Each slice takes the results of the earlier ones from a file, so the last one judges the coverage of all.
     """
@@ -160,13 +164,13 @@ def run_campaign(piece: Piece, hours: float, deadline: float) -> None:
     piece.record(Result("begun", commit))
     if not (seed := piece.directory / "first-seed").exists():
         seed.write_text(str(random.randrange(1 << 32)))
-    options = ["--seeds=0", "--level=all", "--turns", f"--first={seed.read_text()}"]
+    options = ["--seeds=0", f"--first={seed.read_text()}"]
     while piece.outcome() == "begun" and (began := time.monotonic()) < deadline:
         slice_hours = max(1, min(left_s, SLICE_S, deadline - began)) / 3600
         outcome = "begun"
         try:
             results = f"--results={piece.directory / commit}.jsonl"
-            status = piece.execute("quorate", "sim", *options, results, f"--hours={slice_hours}")
+            status = piece.execute(*command, *options, results, f"--hours={slice_hours}")
             left_s -= time.monotonic() - began
             if left_s <= 0 or status not in (0, MARK_MISSED):
                 outcome = "failed" if status else "passed"
@@ -207,8 +211,8 @@ def run(pieces: dict[str, Piece], *, hours: float, deadline: float, is_fresh: bo
     for name, piece in sorted(pieces.items(), key=lambda item: item[1].outcome() == "failed"):
         if (piece.outcome() != "passed" or piece.skipped_count()) and time.monotonic() < deadline:
             print(f"{name} ... ", end="", flush=True)
-            if name == CAMPAIGN:
-                run_campaign(piece, hours, deadline)
+            if name in CAMPAIGNS:
+                run_campaign(piece, CAMPAIGNS[name], hours / len(CAMPAIGNS), deadline)
             else:
                 run_tests(piece, name, deadline)
             print(piece.outcome(), flush=True)
@@ -218,7 +222,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", choices=["soak", "acceptance"])
     parser.add_argument("--only", nargs="+", default=[""], help="select the pieces whose name begins with one of these")
-    parser.add_argument("--hours", type=float, default=1.0, help="the length of the campaign")
+    parser.add_argument("--hours", type=float, default=1.0, help="the length of the campaigns together")
     parser.add_argument("--minutes", type=float, default=math.inf, help="start nothing new after this time")
     parser.add_argument("--fresh", action="store_true", help="forget the results of the selected pieces")
     parser.add_argument("--status", action="store_true", help="only print the summary")

@@ -22,6 +22,7 @@ class Keepers:
     def __init__(self, monkeypatch):
         self.bed, self.broken, self.nodes, self.started = None, set(), {}, []
         self.duties, self.interval_s = {}, 1
+        self.backup_interval_s = 3_600
 
         async def start(server, start=Server.start):
             await start(server)
@@ -45,7 +46,7 @@ class Keepers:
                 archiver.hurry(lambda: node.env.background.spawn(duty.confirm(tokens), "confirm"))
 
         node.on_look.append(hurry)
-        await archiver.follow(lambda at: at + 3_600, self.interval_s)
+        await archiver.follow(lambda at: at + self.backup_interval_s, self.interval_s)
 
     async def stop(self, number):
         ended = []

@@ -74,7 +74,7 @@ def test_the_time_of_the_campaign_adds_up_until_it_fails_or_the_commit_changes(t
         piece.execute = simulate
         monkeypatch.setattr(pieces, "time", SimpleNamespace(monotonic=lambda: sum(spans)))
         monkeypatch.setattr(pieces, "current_commit", lambda: commit)
-        pieces.run_campaign(piece, 0.25, limit_s)
+        pieces.run_campaign(piece, pieces.CAMPAIGNS["campaign"], 0.25, limit_s)
         return piece.outcome(), spans
 
     seeds = set()

@@ -91,41 +91,46 @@ def test_a_spare_stays_a_spare(case):
 def heal_under_partitions(seed):
     voter_count = (3, 3, 5)[seed % 3]
     with running(voter_count, 2, seed=seed, replace_ms=1_500, scrub_s=2) as bed:
-        dice, world, old_files = bed.world.choices.random("healing"), bed.world, {}
-        for host in bed.hosts[voter_count:]:
-            bed.members("SPARE", *bed.addresses(host.node))
+        disturb(bed, voter_count=voter_count, round_count=12)
 
-        async def write(span_s):
-            writes = []
-            for _ in range(int(span_s * 6)):
-                writes.append(asyncio.create_task(bed.maybe_write(dice.choice(bed.hosts).node)))
-                await asyncio.sleep(1 / 6)
 
-        for _ in range(12):
-            host, hosts = dice.choice(bed.hosts), dice.sample(bed.hosts, len(bed.hosts))
-            if bed.is_healed() and dice.random() < 0.6:  # a second lost disk may be one too many
-                files = bed.wipe(host.node)
-                if host.node in old_files and dice.random() < 0.5:
-                    bed.put_back(host.node, old_files[host.node])
-                old_files[host.node] = files
-                bed.wait(dice.random() * 1.5)
-            world.partitions.heal()
-            match dice.randrange(5):
-                case 0 | 1:
-                    world.partitions.split([hosts[: (cut := dice.randint(1, 3))], hosts[cut:]])
-                case 2:
-                    world.partitions.isolate(hosts[0], hosts[2:])
-                case 3:
-                    hosts[0].power_cut()
-                    hosts[0].restart()
-            world.run(write(dice.uniform(0.5, 6)))
-            assert not bed.forks, "two clusters"
+def disturb(bed, *, voter_count, round_count):
+    """Write under faults, wait until the cluster has healed, and check it."""
+    dice, world, old_files = bed.world.choices.random("healing"), bed.world, {}
+    for host in bed.hosts[voter_count:]:
+        bed.members("SPARE", *bed.addresses(host.node))
+
+    async def write(span_s):
+        writes = []
+        for _ in range(int(span_s * 6)):
+            writes.append(asyncio.create_task(bed.maybe_write(dice.choice(bed.hosts).node)))
+            await asyncio.sleep(1 / 6)
+
+    for _ in range(round_count):
+        host, hosts = dice.choice(bed.hosts), dice.sample(bed.hosts, len(bed.hosts))
+        if bed.is_healed() and dice.random() < 0.6:  # a second lost disk may be one too many
+            files = bed.wipe(host.node)
+            if host.node in old_files and dice.random() < 0.5:
+                bed.put_back(host.node, old_files[host.node])
+            old_files[host.node] = files
+            bed.wait(dice.random() * 1.5)
         world.partitions.heal()
-        bed.wait(5)
-        bed.until(bed.is_healed, 80)
-        voters = bed.node().first.configuration.voters
-        assert len(voters) == voter_count
-        bed.check(voters[-1])
+        match dice.randrange(5):
+            case 0 | 1:
+                world.partitions.split([hosts[: (cut := dice.randint(1, 3))], hosts[cut:]])
+            case 2:
+                world.partitions.isolate(hosts[0], hosts[2:])
+            case 3:
+                hosts[0].power_cut()
+                hosts[0].restart()
+        world.run(write(dice.uniform(0.5, 6)))
+        assert not bed.forks, "two clusters"
+    world.partitions.heal()
+    bed.wait(5)
+    bed.until(bed.is_healed, 80)
+    voters = bed.node().first.configuration.voters
+    assert len(voters) == voter_count
+    bed.check(voters[-1])
 
 
 @pytest.mark.parametrize("seed", search(range(45), quick_count=1))

@@ -25,6 +25,8 @@ from quorate.sqlcore import layout, versions
 LAYOUT = layout.Layout("app")
 CROWDED_SEED = 100
 REFUSING_SEED = 200
+# The kinds of runs repeat after this many seeds.
+SEED_PERIOD = 300
 
 
 def is_in_the_way(sql, number):
@@ -101,9 +103,9 @@ class Bed:
 class Campaign(Bed):
     def __init__(self, world, seed, monkeypatch):
         # From this seed on, many clients with one writer each begin on one node, so that they pass the turn often.
-        self.is_crowded = CROWDED_SEED <= seed < REFUSING_SEED
+        self.is_crowded = CROWDED_SEED <= seed % SEED_PERIOD < REFUSING_SEED
         # From this seed on, commits are also refused, while others ask about their rows and roll back.
-        self.is_refusing = seed >= REFUSING_SEED
+        self.is_refusing = seed % SEED_PERIOD >= REFUSING_SEED
         self.strike_chance = 0.005 if self.is_refusing else 0.025
         keyspace = "shop" * (seed % 3 == 0 and not self.is_crowded)
         super().__init__(world, keyspace=keyspace, group_count=2 if seed % 4 == 2 else 1)

@@ -40,11 +40,14 @@ def code_hash(task: str) -> str:
 @cache
 def _package_hash(name: str) -> bytes:
     found = importlib.util.find_spec(name)
-    if found is None or found.origin is None:
+    if found is not None and found.submodule_search_locations:  # also a package without `__init__.py`
+        base = Path(found.submodule_search_locations[0])
+        files = sorted(base.rglob("*.py"))
+    elif found is not None and found.origin is not None:
+        base = Path(found.origin).parent
+        files = [Path(found.origin)]
+    else:
         raise UsageError(f"the package {name!r} is not installed or has no source files")
-    origin = Path(found.origin)
-    base = origin.parent
-    files = sorted(base.rglob("*.py")) if origin.name == "__init__.py" else [origin]
     digest = hashlib.blake2b(digest_size=16)
     for file in files:
         data = file.read_bytes()
