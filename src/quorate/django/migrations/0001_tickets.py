@@ -1,9 +1,13 @@
 """Creates the tables of tickets."""
 
-# ruff: noqa: D101, RUF012
+# ruff: noqa: D101, FBT001, FBT002, RUF012
+
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from django.db import migrations, models
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations.state import ProjectState
 
 from quorate.services import tickets
 
@@ -12,6 +16,27 @@ def _name_database(_apps: object, editor: BaseDatabaseSchemaEditor) -> None:
     """Give it its id now, so that every backup has it."""
     if editor.connection.display_name == "PostgreSQL":
         editor.execute(tickets.statements.CREATE_BINDING)
+
+
+@contextmanager
+def _storable_order(editor: BaseDatabaseSchemaEditor) -> Iterator[None]:
+    """Use the order of bytes in SQL format 1, which has no other. These tables must not force `quorate_upgrade`."""
+    if editor.connection.display_name != "Quorate":
+        yield
+        return
+    from quorate.django.postgresql.wrappers import TypedWrapper
+    from quorate.sqlcore import formats
+
+    assert isinstance(editor.connection, TypedWrapper)
+    database = editor.connection._database
+    collation = database._text_collation
+    [(mark,)] = database.execute("PRAGMA application_id").fetchall()
+    if mark not in formats.MARKED_FORMATS:
+        database._text_collation = "C"
+    try:
+        yield
+    finally:
+        database._text_collation = collation
 
 
 class Migration(migrations.Migration):
@@ -79,3 +104,10 @@ class Migration(migrations.Migration):
         ),
         migrations.RunPython(_name_database, migrations.RunPython.noop, hints={"model_name": "clusterbinding"}),
     ]
+
+    def apply(
+        self, project_state: ProjectState, schema_editor: BaseDatabaseSchemaEditor, collect_sql: bool = False
+    ) -> ProjectState:
+        """Create the tables."""
+        with _storable_order(schema_editor):
+            return super().apply(project_state, schema_editor, collect_sql)
