@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import logging
 import os
 import re
 import shutil
@@ -103,8 +104,9 @@ async def open_member(
             directory = tempfile.mkdtemp(prefix="quorate-")
             remove = stack.callback(functools.partial(_remove_directory, directory, os.getpid()))
             weakref.finalize(stack, remove).atexit = False
-            closers.append(remove)
-            stack.callback(closers.remove, remove)
+            at_exit = functools.partial(_remove_at_exit, directory, os.getpid())
+            closers.append(at_exit)
+            stack.callback(closers.remove, at_exit)
         config = Config(
             node=1,
             data=str(directory),
@@ -133,6 +135,11 @@ def _refuse_cluster(directory: str) -> None:
             f"{directory} holds the nodes of a cluster, not an embedded store; "
             f"run `quorate up --dir {directory}`, and use connect() with the URL that it prints"
         )
+
+
+def _remove_at_exit(directory: str, process_id: int) -> None:
+    logging.getLogger("quorate.node").disabled = True  # the node still runs, and would report its files as lost
+    _remove_directory(directory, process_id)
 
 
 def _remove_directory(directory: str, process_id: int) -> None:
