@@ -104,6 +104,6 @@ def _initcap(text: str) -> str:
     return "".join(parts)
 
 
-@function(is_storable=False)
+@function()
 def _ascii_initcap(text: str) -> str:
     return re.sub("[A-Za-z0-9]+", lambda word: word[0].capitalize(), text)

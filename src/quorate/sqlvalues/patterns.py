@@ -60,7 +60,7 @@ def _similar_to_escape(pattern: str, escape: str = "\\") -> str:
     return "".join(parts) + ")$"
 
 
-@function(is_storable=False)
+@function()
 def _ascii_pattern(pattern: str) -> str:
     return ONLY_ASCII + pattern
 

@@ -6,7 +6,7 @@ from quorate.sqlcore import Tokens
 
 TYPES_OF_FORMAT_3: Final = ("citext", "hstore", "jsonpath", "record")
 # How their names begin after `pg_`.
-_STEMS: Final = (*TYPES_OF_FORMAT_3, "is_json", "tsquery_order", "zone_picture")
+_STEMS: Final = (*TYPES_OF_FORMAT_3, "ascii_initcap", "ascii_pattern", "is_json", "tsquery_order", "zone_picture")
 
 
 def form_of_format_3(definition: str) -> str:
