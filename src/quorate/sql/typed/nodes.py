@@ -96,6 +96,8 @@ class FunctionCall:
     order: list[SortKey] = field(default_factory=list)
     condition: Term | None = None
     window: Window | None = None
+    # Whether PostgreSQL lacks this spelling, as it does `current_user()`. It is then a function of the application.
+    is_foreign: bool = False
 
 
 @dataclass(slots=True)

@@ -1,0 +1,105 @@
+"""Statements and deployments that worked with f88801c7 keep working beside the features that came later."""
+
+import sqlite3
+
+import pytest
+
+from quorate.sql.typed.own_functions import warn_if_hidden
+from quorate.sqlcore import formats
+from quorate.sqlvalues import SIGNATURES
+from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
+from tests.unit.test_sql_typed_schemas import db, site  # noqa: F401  (fixtures)
+
+# ruff: noqa: F811
+NAMES = "import quorate.sqlvalues.library as library, quorate.sqlvalues as values; print(*values.SIGNATURES)"
+MANAGE = """
+import sys, django
+from django.conf import settings
+from django.core.management import call_command
+from django.db import connections
+place = {"NAME": f"quorate:///app?directory={sys.argv[1]}"}
+settings.configure(
+    DATABASES={"default": {"ENGINE": sys.argv[2], **place}, "old": {"ENGINE": "quorate.django.db", **place}},
+    INSTALLED_APPS=["quorate.django", "django.contrib.sessions"],
+)
+django.setup()
+call_command("migrate", "sessions", database="old")
+call_command("migrate")
+assert connections["old"].cursor().execute("PRAGMA application_id").fetchall() == [(0,)]
+assert connections["old"].cursor().execute("SELECT * FROM quorate_tickets").fetchall() == []
+call_command("quorate_upgrade")
+"""
+LEFT_OPEN = """
+import logging, sys, time, quorate.shutdown, quorate.sync
+logging.basicConfig(stream=sys.stdout, level=logging.CRITICAL)
+def wait_for_the_node():
+    while not db._inner.node.failed.done():
+        time.sleep(0.05)
+    print("noticed")
+quorate.shutdown.closers.append(wait_for_the_node)
+db = quorate.sync.open(":memory:")
+"""
+STOCK = """
+CREATE TABLE stock (item text PRIMARY KEY, price int, n int); INSERT INTO stock VALUES ('tea', 3, 1), ('gift', 0, 5);
+ALTER TABLE stock ADD CONSTRAINT paid CHECK (price > 0) NOT VALID"""
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_no_later_built_in_silently_hides_a_function_of_the_application(site, caplog):
+    released = run_python(source_tree(FOURTH), "-c", NAMES).decode().split()
+    warn_if_hidden.cache_clear()
+    kept = set()
+    for name in sorted(filter(str.isidentifier, SIGNATURES.keys() - released)):
+        caplog.clear()
+        site.typed.create_function(name, 0, lambda: "own")
+        if f"{name}() is built into" not in caplog.text:
+            assert site.rows(f"SELECT {name}()") == [("own",)], name
+            kept.add(name)
+    assert kept >= {"current_user", "user", "slice"}
+    assert site.rows("SELECT current_user, pg_catalog.current_user()") == [("default", "default")]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        "INSERT INTO stock AS s VALUES (?, 1, 0) ON CONFLICT (item) DO UPDATE SET n = (SELECT max(n) FROM stock) RETURNING n",
+        "WITH most AS (SELECT 5 AS n) UPDATE stock SET n = 0 WHERE item = ? RETURNING (SELECT n FROM most)",
+        "UPDATE stock s SET n = 9 WHERE item = ? RETURNING (SELECT max(n) FROM stock)",
+    ],
+)
+def test_a_late_subquery_works_beside_a_check_that_is_not_valid(site, write):
+    site.rows(STOCK)
+    assert site.rows(write, "tea") == [(5,)]
+    with pytest.raises(sqlite3.IntegrityError, match="paid"):
+        site.rows(write, "gift")
+    assert sorted(site.rows("DELETE FROM stock RETURNING price")) == [(0,), (3,)]
+
+
+def test_such_a_write_fires_no_trigger_of_the_checked_column(site):
+    site.rows(STOCK + "; CREATE TABLE log (n int)")
+    site.rows("CREATE TRIGGER priced AFTER UPDATE OF price ON stock BEGIN INSERT INTO log VALUES (1); END")
+    site.rows("UPDATE stock SET n = 2 WHERE item = 'tea' RETURNING (SELECT count(*) FROM log)")
+    assert site.rows("DELETE FROM stock; SELECT * FROM log") == []
+
+
+@pytest.mark.parametrize("check", [r"code ~ '^\w+$'", "code SIMILAR TO '[[:alpha:]]+'", "initcap(code) <> code"])
+def test_a_definition_can_have_the_letters_of_ascii(site, check):
+    site.rows(f'CREATE TABLE t (code text COLLATE "C" CHECK ({check}))')
+    site.rows("INSERT INTO t VALUES ('e')")
+    with pytest.raises(sqlite3.IntegrityError):
+        site.rows("INSERT INTO t VALUES ('é')")
+    assert site.rows("PRAGMA application_id") == [(formats.EXTENDED_MARK,)]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["quorate.django", "quorate.django.postgresql"])
+def test_the_migration_of_tickets_needs_no_upgrade_of_the_tables(engine, tmp_path):
+    assert b"Upgraded" in run_python(ROOT, "-c", MANAGE, tmp_path / "data", engine)
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_temporary_store_that_is_left_open_reports_no_loss():
+    assert run_python(ROOT, "-c", LEFT_OPEN, timeout=300) == b"noticed\n"
