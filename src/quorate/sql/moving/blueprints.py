@@ -281,9 +281,6 @@ class SchemaBuilder:
         for one in self._unmatched:
             if one.owner in tables:
                 report.note(f"note: the target keeps its own definition of {one.owner}, which has no {one.what}")
-        if not self.obstacles:  # those name the same columns
-            for text in self._drift:
-                report.note(f"note: {text}")
         if self._drift or self._unmatched:
             for name in self._skipped_migrations:
                 self.losses.append(f"the migration {name}: only the source has had it; run it on the target too")
@@ -308,3 +305,5 @@ class SchemaBuilder:
                 "all data can be copied, but queries would sort or compute as listed above; "
                 "to allow that, give --accept-differences. Nothing was changed"
             )
+        for text in self._drift:
+            report.note(f"note: {text}")

@@ -6,6 +6,7 @@ spellings of one expression count as different, so a finding is a note that show
 """
 
 import os.path
+import sqlite3
 from collections.abc import Container, Iterator
 from typing import Final, TypeAlias
 
@@ -35,7 +36,6 @@ _QUERIES: Final = (
     f"""SELECT relname, concat('trigger ', tgname, ' of ', relname),
       concat(pg_get_triggerdef(t.oid, true), CASE WHEN tgenabled IN ('D', 'R') THEN ' (disabled)' END)
       FROM {_RELATIONS} JOIN pg_trigger t ON tgrelid = r.oid WHERE NOT tgisinternal""",
-    f"SELECT relname, 'view ' || relname, pg_get_viewdef(oid) FROM {_RELATIONS} WHERE relkind IN ('v', 'm')",
     f"""SELECT '', 'the list of options of view ' || relname, array_to_string(reloptions, ', ')
       FROM {_RELATIONS} WHERE relkind = 'v'""",
     f"""SELECT proname || '()', 'function ' || proname, concat('(', pg_get_function_arguments(oid), ') ',
@@ -50,7 +50,14 @@ PrintedSchema: TypeAlias = dict[tuple[str, str], str]
 
 def printed_schema(run: Run) -> PrintedSchema:
     """Return the definitions of one side. `run` takes statements of PostgreSQL."""
-    return {(owner, what): " ".join((text or "").split()) for query in _QUERIES for owner, what, text in run(query)}
+    rows = [row for query in _QUERIES for row in run(query)]
+    for name, oid in run(f"SELECT relname, oid FROM {_RELATIONS} WHERE relkind IN ('v', 'm')"):
+        try:
+            [(text,)] = run(f"SELECT pg_get_viewdef({oid})")
+        except sqlite3.NotSupportedError as error:
+            text = str(error)
+        rows.append((name, f"view {name}", text))
+    return {(owner, what): " ".join((text or "").split()) for owner, what, text in rows}
 
 
 def describe_drift(source: PrintedSchema, target: PrintedSchema, kept: Container[str]) -> Iterator[str]:

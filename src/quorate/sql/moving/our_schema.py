@@ -1,8 +1,12 @@
 """Reads the blueprint of one of our databases."""
 
+import contextlib
+import sqlite3
+
 from msgspec.structs import replace
 
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options
+from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -11,9 +15,12 @@ from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sql.typed.schema.resolution import with_column
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
+from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, quoted
+from quorate.sql.typed.system.view_texts import query_text
+from quorate.sql.typed.system.view_trees import stored_text
+from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, folded, quoted
 from quorate.sqlvalues import DYNAMIC, SqlType
 
 
@@ -52,10 +59,36 @@ def _ids(run: Run, catalog: Catalog, table: str, column: str) -> SequenceRow:
 def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
     columns = tuple(_column(run, table.name, one) for one in table.columns)
     keys = tuple(one for one in table.constraints if one.kind == "primary key")
-    plan.add_table(replace(table, columns=columns, constraints=keys))
+    # A renamed table keeps the name of its key. Unlike PostgreSQL, we give that name to a new table too.
+    taken = {folded(key.name) for other in plan.tables.values() for key in other.constraints}
+    named = keys
+    if keys and folded(keys[0].name) in taken:
+        named = (replace(keys[0], name=chosen_name(table.name, (), "primary key", taken)),)
+    plan.add_table(replace(table, columns=columns, constraints=named))
     for one in table.constraints:
         if one not in keys and not IS_JSON_CHECK(one.check):
             plan.add_constraint(table.name, one.name, one.source)
+
+
+def _current_query(catalog: Catalog, view: TableDefinition) -> str:
+    """Return the source of a view, unless its `*` or one of its names would find a column that was added later."""
+    source = view.query or view.materialized_query
+    with contextlib.suppress(sqlite3.Error):
+        if stored_text(view, catalog).endswith(compile_statement(source, catalog).text):
+            return source
+    return query_text(catalog, view).removesuffix(";")
+
+
+def _add_view(plan: Blueprint, catalog: Catalog, view: TableDefinition) -> None:
+    try:
+        rest = f"{listed(one.name for one in view.columns)} AS {_current_query(catalog, view)}"
+    except sqlite3.NotSupportedError as error:
+        plan.losses.append(f"view {view.name}: {error}")
+        return
+    if view.materialized_query:
+        plan.add_materialized(view.name, rest, is_populated=view.is_populated)
+    else:
+        plan.add_named("view", view.name, rest)
 
 
 def _add_counters(
@@ -104,13 +137,12 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
     }
     for table in filter(None, map(catalog.describe, sorted(stored.union(catalog.names()) - hidden))):
         if table.materialized_query:
-            rest = f"{listed(one.name for one in table.columns)} AS {table.materialized_query}"
-            plan.add_materialized(table.name, rest, is_populated=table.is_populated)
+            _add_view(plan, catalog, table)
         elif table.kind == "table":
             _add_table(plan, run, table)
             _add_counters(plan, run, catalog, table, sequences)
         elif table.is_typed:
-            plan.add_named("view", table.name, f"{listed(one.name for one in table.columns)} AS {table.query}")
+            _add_view(plan, catalog, table)
         else:
             plan.losses.append(f"{table.name}: only SQLite knows what this view or virtual table means")
         plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]

@@ -49,8 +49,9 @@ FROM pg_type y WHERE typtype = 'e' AND typnamespace IN (TABLE here) ORDER BY 1""
 _COLLATIONS: Final = """SELECT collname, collisdeterministic,
   coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', collcollate)
 FROM pg_collation c WHERE collnamespace IN (TABLE here) ORDER BY 1"""
+# Foreign keys act in the order of their creation.
 _CONSTRAINTS: Final = """SELECT relname, conname, pg_get_constraintdef(c.oid) FROM tables t JOIN pg_constraint c
-ON conrelid = t.oid WHERE contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 ORDER BY contype = 'f', 1, 2"""
+ON conrelid = t.oid WHERE contype IN ('c', 'u', 'x', 'f') AND conparentid = 0 ORDER BY contype = 'f', c.oid"""
 _INDEXES: Final = """SELECT relname, (SELECT relname FROM pg_class WHERE oid = indexrelid),
   pg_get_indexdef(indexrelid, 0, true)
 FROM relations t JOIN pg_index ON indrelid = t.oid AND is_here

@@ -43,6 +43,7 @@ from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import shown_catalog
 from quorate.sql.typed.schema.errors import translated
 from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
+from quorate.sql.typed.schema.tables import separate_ids
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
 from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
@@ -496,7 +497,7 @@ class TypedDriver:
         listing = None
         try:
             if words[1:] == ["sequence"]:
-                run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name))
+                run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name), separate_ids)
             else:
                 run_definition(self, text)
             listing = known_listing(self._space)

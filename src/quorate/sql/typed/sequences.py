@@ -55,6 +55,10 @@ class IdsChange(NamedTuple):
     # None for the start.
     next_id: int | None
     cache_count: int | None
+    # Whether ids cannot follow its step or its bounds.
+    is_irregular: bool
+    new_name: str | None
+    owned_by: tuple[str, ...] | None
 
 
 _COLUMNS: Final = ", ".join(SequenceRow._fields)
@@ -150,9 +154,17 @@ def define_sequence(
 def _change_of_ids(reader: Reader, name: str, table: str) -> IdsChange:
     given = _options(reader)
     row = _with_options(given, SequenceRow(name), name)
-    if row.increment != 1 or row.cycles or row.lowest != 1:
-        raise sql_error("0A000", f'"{name}" gives the ids of {table}; change it with ALTER TABLE ... ALTER COLUMN')
-    return IdsChange(table, given.get("start"), "last" in given, given.get("last"), given.get("cache"))
+    has_bounds = row.lowest != 1 or row.highest not in {2 ** (bits - 1) - 1 for bits in _BITS.values()}
+    return IdsChange(
+        table,
+        start=given.get("start"),
+        restarts="last" in given,
+        next_id=given.get("last"),
+        cache_count=given.get("cache"),
+        is_irregular=row.increment != 1 or row.cycles or has_bounds,
+        new_name=given.get("name"),
+        owned_by=given.get("owned_by"),
+    )
 
 
 def new_sequence(name: str, options: str) -> SequenceRow:

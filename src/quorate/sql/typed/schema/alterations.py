@@ -22,8 +22,15 @@ from quorate.sql.typed.schema.resolution import (
     with_constraint,
     with_resolved_type,
 )
-from quorate.sql.typed.schema.sequence_owners import drop_owned, rename_owner
-from quorate.sql.typed.schema.tables import drop_reference, rebuild, validate, without_constraint
+from quorate.sql.typed.schema.sequence_owners import (
+    allow_drop,
+    drop_owned,
+    follow_ids,
+    nextval_places,
+    rename_owner,
+    sequence_users,
+)
+from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_ids, validate, without_constraint
 from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import (
     drop_users,
@@ -32,6 +39,7 @@ from quorate.sql.typed.schema.views import (
     rename_in_sources,
     users_of,
 )
+from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
 from quorate.sqlvalues import needs_postgresql, sql_error
@@ -157,6 +165,9 @@ class Alteration:
     def set_default(self, column: ColumnDefinition, default: str) -> None:
         """Replace or drop a default."""
         editor, table = self._editor, self._table
+        if column.identity == "serial" and column.is_typed and editor.schema_of(self._name) == "main":
+            self._end_serial(column, default)
+            return
         if column.identity == "serial" or (column.identity and not column.is_typed):
             self._set_identity(replace(column, identity="", default=default))
             return
@@ -173,6 +184,20 @@ class Alteration:
                 self._fill(column, quoted(column.name))
                 changed = replace(changed, is_sparse=False)
         editor.rewrite_table(with_column(table, changed))
+
+    def _end_serial(self, column: ColumnDefinition, default: str) -> None:
+        """Replace the default of a serial column. As in PostgreSQL, the column still owns its sequence."""
+        editor = self._editor
+        if not identities.sequence_of(column):
+            name = identities.ids_name(self._table, column)
+            if nextval_places(default, name) or sequence_users(editor.catalog, name):
+                separate_ids(editor, self._name)
+                column = column_in(self._table, column.name)
+            else:
+                allow_drop(editor, name)
+        self._set_identity(replace(column, identity="", identity_options="", default=default))
+        if sequence := identities.sequence_of(column):
+            editor.define_sequence(f"ALTER SEQUENCE {sequence} OWNED BY {quoted(self._name)}.{quoted(column.name)}")
 
     def _alter_identity(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
         word = parser.expect("add", "drop identity if exists", "drop identity", "restart with", "restart", "set")
@@ -310,6 +335,13 @@ class Alteration:
 
     # -- names --------
 
+    def _avoid_other_sequence(self, new_name: str) -> None:
+        """Keep the name of the ids if another sequence has the one that they would get with a new name of the table."""
+        table = replace(self._editor.find(self._name, "table", "virtual"), name=new_name)
+        key = identities.rowid_column(table)
+        if key and key.is_typed and identities.ids_name(table, key) in all_sequences(self._editor.query):
+            separate_ids(self._editor, self._name)
+
     def _rename(self, parser: DefinitionParser) -> None:
         editor, what = self._editor, parser.take("to", "constraint", "column")
         old = self._name if what == "to" else (parser.name(), parser.expect("to"))[0]
@@ -317,6 +349,8 @@ class Alteration:
         if what == "constraint":
             self.relabel(old, name=new)
             return
+        if what == "to":
+            self._avoid_other_sequence(new)
         users = users_of(editor, self._name)
         if (table := editor.find(self._name, "table", "virtual")).kind == "table":
             editor.rewrite_table(table)  # constraints keep the names that they were given
@@ -334,6 +368,8 @@ class Alteration:
         rename_in_sources(editor, users, old, new)
         if what == "to":
             rename_owner(editor, (old,), (new,))
+            follow_ids(editor, table, editor.find(new, "table", "virtual"))
         else:
             trigger_definitions.rename_column(editor, self._name, old, new)
             rename_owner(editor, (self._name, old), (self._name, new))
+            follow_ids(editor, table, self._table)

@@ -141,6 +141,11 @@ class Editor:
         self.guarded(watch.renew_listing)
         return result
 
+    def define_sequence(self, text: str) -> None:
+        """Run a definition of a sequence that may change the defaults of tables."""
+        self._catalog = None
+        self.site.define(text)
+
     def run_with(self, switch: int, sql: str, parameters: Any = (), edited: Iterable[str] = ()) -> None:
         """Run a statement while an option of SQLite is on."""
         before = self.engine.config(switch, -1)

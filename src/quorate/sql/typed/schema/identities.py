@@ -9,7 +9,7 @@ from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.schema.resolution import with_column, with_compiled_values
+from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import IdsChange, all_sequences
 from quorate.sql.typed.syntax import Reader, literal
@@ -35,6 +35,20 @@ def sequence_of(column: ColumnDefinition) -> str:
     """Return the sequence that a column owns as SQL, or the empty text."""
     reader = Reader(column.default if column.identity else "")
     return reader.string() if reader.take("nextval (") else ""
+
+
+def ids_name(table: TableDefinition, key: ColumnDefinition) -> str:
+    """Return the name that the ids of a rowid have as a sequence."""
+    return chosen_name(table.name, [key.name], "seq")
+
+
+def last_value(editor: Editor, column: ColumnDefinition) -> int:
+    """Return the number before the next one of the sequence that a column owns; 0 without one."""
+    own = sequence_of(column)
+    row = all_sequences(editor.query).get(Reader(own).table_name()) if own else None
+    if row is None:
+        return 0
+    return row.last if row.is_called else row.last - 1
 
 
 def first_id(column: ColumnDefinition) -> int:
@@ -118,13 +132,28 @@ def with_identities(editor: Editor, table: TableDefinition) -> TableDefinition:
     return replace(table, constraints=tuple(constraints))
 
 
+def _suits_rowid(editor: Editor, table: TableDefinition, column: ColumnDefinition) -> bool:
+    """Return whether the ids of rows, whose sequence is named after their table, can replace that of a key."""
+    old = editor.catalog.describe(table.name)
+    if old and old.primary_key == table.primary_key and column_in(old, column.name).identity:
+        return not sequence_of(column)  # an existing key stays what it is
+    name = ids_name(table, column)
+    row = all_sequences(editor.query).get(name)
+    if not sequence_of(column):
+        return row is None
+    if row is None or Reader(sequence_of(column)).table_name() != name:
+        return False
+    unchanged = sequences.new_sequence(name, f"AS {row.type} {column.identity_options}")
+    return row == unchanged._replace(last=row.last, is_called=row.is_called)
+
+
 def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinition, *, is_key: bool) -> ColumnDefinition:
     if column.type.name not in INTEGER_BITS:
         raise sql_error("22023", f'the identity column "{column.name}" must be smallint, integer or bigint')
     if column.default and not sequence_of(column):
         raise sql_error("42601", f'the column "{column.name}" has both a default and an identity')
     column = replace(column, is_nullable=False)
-    if is_key and _PLAIN.fullmatch(column.identity_options):
+    if is_key and _PLAIN.fullmatch(column.identity_options) and _suits_rowid(editor, table, column):
         drop_sequence(editor, column)
         return replace(column, default="", stored=replace(column.stored, declared="integer", default=""))
     if column.default:
@@ -134,6 +163,10 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
     name = quoted(chosen_name(table.name, [column.name], "seq", {*map(folded, taken)}))
     editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
     if was_rowid:
-        editor.site.define(f"ALTER SEQUENCE {name} RESTART {last_id(editor, table.name) + 1}")
+        last = last_id(editor, table.name)
+        if last < sequences.new_sequence(name, column.identity_options).start:
+            editor.site.define(f"ALTER SEQUENCE {name} RESTART {last + 1}")
+        else:
+            sequences.move(editor.site.run, Reader(name).name(), last, is_called=True)
     column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))
     return with_compiled_values(editor, table, column)

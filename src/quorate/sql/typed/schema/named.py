@@ -12,6 +12,7 @@ from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.conversions import change_type, convert
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
+from quorate.sql.typed.schema.indexes import relabel_index
 from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
@@ -136,7 +137,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
     _store(editor, "type", new)
     if name != old.name:
         _rename_in_casts(editor, old.name, name)
-    _change_columns(editor, old.name, new, before, after)
+    _change_columns(editor, new, before, after)
     _recompile_checks(editor, name)
     for entry in _casting_to(editor, name):
         try:
@@ -210,6 +211,23 @@ def _rename_in_casts(editor: Editor, old: str, new: str) -> None:
         changed = replace(user, query=with_words_replaced(user.query, type_places(user.query, old), quoted(new)))
         editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
 
+    def in_text(text: str) -> str:
+        return with_words_replaced(text, type_places(text, old), quoted(new))
+
+    for name in dict(_columns(editor, "type", old)):
+        for index in editor.find(name).all_indexes:
+            parts = tuple(replace(one, expression=in_text(one.expression)) for one in index.parts)
+            current = replace(index, parts=parts, condition=in_text(index.condition))
+            if current != index:
+                relabel_index(editor, index, current)
+        table = editor.find(name)
+        columns = [
+            replace(one, default=in_text(one.default), generated=in_text(one.generated)) for one in table.columns
+        ]
+        columns = [replace(one, enum=new) if one.enum == old else one for one in columns]
+        checks = [replace(one, check=in_text(one.check)) for one in table.constraints]
+        editor.rewrite_table(replace(table, columns=tuple(columns), constraints=tuple(checks)))
+
 
 def _recompile_checks(editor: Editor, name: str) -> None:
     """Give all casts in the tables with an enum type its current labels, also the casts of other columns."""
@@ -226,9 +244,9 @@ def _recompile_checks(editor: Editor, name: str) -> None:
             convert(editor, table, {one: quoted(one) for one in names}, is_copied=False)
 
 
-def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before: str, after: str) -> None:
+def _change_columns(editor: Editor, new: NamedDefinition, before: str, after: str) -> None:
     """Give the columns of an enum type its new definition. A renamed label is given as two literals."""
-    for table_name, column in _columns(editor, "type", old_name):
+    for table_name, column in _columns(editor, "type", new.name):
         table, using = editor.find(table_name), quoted(column.name)
         if before:
             using = (
@@ -242,7 +260,7 @@ def _change_columns(editor: Editor, old_name: str, new: NamedDefinition, before:
         change_type(
             editor,
             table,
-            replace(column, enum=new.name, labels=new.values, default=default),
+            replace(column, labels=new.values, default=default),
             using,
         )
 

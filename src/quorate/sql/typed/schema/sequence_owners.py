@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from quorate.sql.concurrent.known_listings import keep_listing, known_listing
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
-from quorate.sql.typed.schema.identities import alter_ids, sequence_of
+from quorate.sql.typed.schema.identities import alter_ids, ids_name, rowid_column, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_words_replaced
-from quorate.sql.typed.sequences import TABLE, IdsChange, define_sequence
+from quorate.sql.typed.sequences import TABLE, IdsChange, all_sequences, define_sequence
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
@@ -85,13 +85,19 @@ def _run_on_sequences(site: DefinitionSite, sql: str, parameters: Any = ()) -> l
     return rows
 
 
-def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[[str], str | None]) -> None:
-    """Like `define_sequence`, and keep owners and defaults current."""
+def run_sequence_definition(
+    site: DefinitionSite, text: str, table_of: Callable[[str], str | None], separate_ids: Callable[[Editor, str], None]
+) -> None:
+    """Like `define_sequence`, and keep owners and defaults current. For `separate_ids`, see `tables.py`."""
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
     for change in define_sequence(partial(_run_on_sequences, site), text, table_of, dropped):
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
-            alter_ids(editor, change)
+            if _needs_sequence(editor, change):
+                separate_ids(editor, change.table)
+                site.define(text)
+            else:
+                alter_ids(editor, change)
             continue
         cache_count = change.cache_count or stored_cache_count(editor.catalog.by_name, change.old_name)
         _set_cache_count(editor, change.name, cache_count)
@@ -107,6 +113,33 @@ def run_sequence_definition(site: DefinitionSite, text: str, table_of: Callable[
             _set_owner(editor, change.old_name, None)
         if change.name and owner != before.get(change.name):
             _set_owner(editor, change.name, owner)
+
+
+def _needs_sequence(editor: Editor, change: IdsChange) -> bool:
+    """Return whether the ids of rows cannot follow ALTER SEQUENCE."""
+    table = editor.find(change.table)
+    if (key := rowid_column(table)) is None:
+        return False
+    if change.new_name is not None:
+        # Such a name usually comes just before the same one for the table, which the ids follow by themselves.
+        return not change.new_name.endswith(f"_{key.name}_seq")
+    if change.owned_by is not None and [*map(folded, change.owned_by)] != [folded(table.name), folded(key.name)]:
+        return True
+    return change.is_irregular
+
+
+def follow_ids(editor: Editor, old: TableDefinition, new: TableDefinition) -> None:
+    """Keep the defaults that use the ids of a table, which has a new name or a new name for its key."""
+    if (before := rowid_column(old)) and (after := rowid_column(new)):
+        name = ids_name(old, before)
+        if sequence_users(editor.catalog, name) and name not in all_sequences(editor.query):
+            _rename_in_defaults(editor, name, ids_name(new, after))
+
+
+def allow_drop(editor: Editor, sequence: str) -> None:
+    """Let one DROP SEQUENCE succeed for the ids of a serial key, which have ended with its default."""
+    if sequence not in all_sequences(editor.query):
+        _set_owner(editor, sequence, _DROPPED)
 
 
 def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[str, ...] | None:
@@ -132,10 +165,10 @@ def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[s
 def sequence_users(catalog: Catalog, sequence: str) -> list[tuple[TableDefinition, ColumnDefinition]]:
     """Return the columns whose defaults take values from a sequence."""
     tables = filter(None, (catalog.describe(one.name) for one in catalog.mentioning("nextval", "table")))
-    return [(table, column) for table in tables for column in table.columns if _places(column.default, sequence)]
+    return [(table, column) for table in tables for column in table.columns if nextval_places(column.default, sequence)]
 
 
-def _places(default: str, sequence: str) -> list[int]:
+def nextval_places(default: str, sequence: str) -> list[int]:
     """Return where a default has the name of a sequence as the argument of `nextval`."""
     reader = Reader(default)
     places = []
@@ -153,7 +186,7 @@ def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
     for user, column in sequence_users(editor.catalog, old):
         editor.lock(user.name)
         table = editor.find(user.name)
-        default = with_words_replaced(column.default, _places(column.default, old), literal(quoted(new)))
+        default = with_words_replaced(column.default, nextval_places(column.default, old), literal(quoted(new)))
         editor.rewrite_table(with_column(table, with_compiled_values(editor, table, replace(column, default=default))))
 
 

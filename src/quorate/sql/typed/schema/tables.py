@@ -16,10 +16,11 @@ from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition, listed
-from quorate.sql.typed.schema.resolution import with_compiled_values, with_constraint, with_resolved_type
+from quorate.sql.typed.schema.resolution import with_column, with_compiled_values, with_constraint, with_resolved_type
 from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent, running_text
+from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
@@ -116,6 +117,8 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     Its indexes, triggers, rowids and last id stay, and so do the views and foreign keys that name it.
     """
     editor.settle(table.name)
+    # A column that becomes the rowid loses its sequence.
+    positions = {one.name: identities.last_value(editor, one) for one in table.columns}
     old, table = editor.find(table.name), identities.with_identities(editor, table)
     name, schema, last_id = quoted(table.name), editor.schema_of(table.name), identities.last_id(editor, table.name)
     derived = [one for one in old.all_indexes if helpers_of(editor, one.name)]
@@ -138,7 +141,7 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     copied = {one.name: quoted(one.name) for one in table.columns if old.column(one.name) and not one.generated}
     copied |= values or {}
     if key := identities.rowid_column(table):
-        identities.set_last_id(editor, table, last_id or identities.first_id(key) - 1)
+        identities.set_last_id(editor, table, positions[key.name] or last_id or identities.first_id(key) - 1)
         copied.setdefault(key.name, "NULL")
     elif "rowid" not in table.stored and not identities.rowid_column(editor.find(table.name)):
         copied.setdefault("_rowid_", "_rowid_")
@@ -150,6 +153,32 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     editor.rewrite_table(replace(table, columns=tuple(replace(one, is_sparse=False) for one in table.columns)))
     for index in derived:
         add_index(editor, index)
+    _keep_name_of_ids(editor, old, table)
+
+
+def _keep_name_of_ids(editor: Editor, old: TableDefinition, new: TableDefinition) -> None:
+    """If a sequence has replaced the rowid, give it the name that was not yet free at its creation."""
+    key = identities.rowid_column(old)
+    if key is None or (column := new.column(key.name)) is None:
+        return
+    name = identities.ids_name(old, key)
+    if (sequence := identities.sequence_of(column)) and name not in all_sequences(editor.query):
+        editor.define_sequence(f"ALTER SEQUENCE {sequence} RENAME TO {quoted(name)}")
+
+
+def separate_ids(editor: Editor, name: str) -> None:
+    """Give a key that is the rowid a real sequence, with the same name and position."""
+    editor.lock(name)
+    table = editor.find(name)
+    if (key := identities.rowid_column(table)) is None:
+        return
+    if not key.is_typed:
+        raise unsupported(f'this change of the ids of "{name}", which was made without types,', "upgrade the table")
+    if editor.schema_of(name) == "temp":
+        raise unsupported(f'this change of the ids of the temporary table "{name}"')
+    # A rowid does not take this option, so the key also keeps its sequence in later changes.
+    options = f"{key.identity_options} AS {key.type}".strip()
+    rebuild(editor, with_column(table, replace(key, identity_options=options)))
 
 
 def validate(editor: Editor, table: str, one: ConstraintDefinition) -> None:

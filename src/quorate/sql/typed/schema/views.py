@@ -2,8 +2,8 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Callable, Mapping
-from itertools import combinations, islice
+from collections.abc import Callable, Iterable, Mapping
+from itertools import combinations, islice, zip_longest
 from typing import Final
 
 import apsw
@@ -29,6 +29,7 @@ from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
+from quorate.sql.typed.system.view_trees import EarlierTables
 from quorate.sql.typed.volatility import nodes_of_source
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
@@ -331,7 +332,7 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
             if not are_in_place([one.name for one in old.columns], names):
                 raise outdated_view(entry.name)
         has_star = _listed_stars(old.query) if entry.kind == "view" else "*" in Tokens(old.query, TYPED_SOURCE).words
-        if has_star and _read_names(text) != _read_names(entry.sql):
+        if has_star and {*_read_names(text)} != {*_read_names(entry.sql)}:
             raise unsupported(f"this change of a column that {_described(entry)} uses", "its * has other columns now")
         if text != entry.sql:
             editor.lock(entry.table)
@@ -340,15 +341,15 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
                 recompile_users(editor, entry.name)
 
 
-def _read_names(definition: str) -> set[str]:
+def _read_names(definition: str) -> list[str]:
     tokens = Tokens(definition)
-    return {tokens.name(place + 1) for place, word in enumerate(tokens.words) if word == "."}
+    return [tokens.name(place + 1) for place, word in enumerate(tokens.words) if word == "."]
 
 
 def rename_in_sources(editor: Editor, users: list[SchemaEntry], old: str, new: str) -> None:
     """Follow SQLite, which has renamed a table or column in the compiled texts of some views and triggers.
 
-    Other tables may have a column of that name. So this looks for the most occurrences with which a source compiles.
+    Other tables may have a column of that name. So this tries the occurrences in a source, beginning with all of them.
     """
     names = {(one.kind, one.name) for one in users}
     for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names and one not in users]:
@@ -356,10 +357,26 @@ def rename_in_sources(editor: Editor, users: list[SchemaEntry], old: str, new: s
             continue
         count = [*map((tokens := Tokens(user.query, TYPED_SOURCE)).name, range(len(tokens)))].count(folded(old))
         choices = (some for size in range(count, 0, -1) for some in combinations(range(count), size))
-        for some in islice(choices, _ATTEMPT_COUNT_MAX):
-            with contextlib.suppress(sqlite3.ProgrammingError):
-                _compiler_of(entry)(
-                    editor, changed := replace(user, query=renamed(user.query, {folded(old): new}, some))
-                )
-                editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
-                break
+        sources = (renamed(user.query, {folded(old): new}, some) for some in islice(choices, _ATTEMPT_COUNT_MAX))
+        if changed := _closest(editor, entry, (replace(user, query=one) for one in sources)):
+            editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
+
+
+def _closest(editor: Editor, entry: SchemaEntry, choices: Iterable[TableDefinition]) -> TableDefinition | None:
+    """Return the first source that compiles, and whose columns differ least from those of a stored text."""
+    stored = _read_names(entry.sql)
+    by_distance: dict[int, TableDefinition] = {}
+    for choice in choices:
+        with contextlib.suppress(sqlite3.ProgrammingError):
+            names = _read_names(_text_as_created(editor, entry, choice))
+            by_distance.setdefault(len([a for a, b in zip_longest(names, stored) if a != b]), choice)
+        if 0 in by_distance:
+            break
+    return by_distance[min(by_distance)] if by_distance else None
+
+
+def _text_as_created(editor: Editor, entry: SchemaEntry, user: TableDefinition) -> str:
+    if entry.kind == "view":
+        with contextlib.suppress(sqlite3.Error):  # see `view_tree`
+            return compile_statement(user.query, EarlierTables(editor.catalog, entry.sql)).text
+    return _compiler_of(entry)(editor, user)

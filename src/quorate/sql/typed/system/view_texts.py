@@ -11,6 +11,7 @@ from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.scopes import Output, Scope, Unit
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import Reader, unsupported
@@ -27,18 +28,23 @@ _NO_NAME: Final = "?column?"
 
 
 def view_text(catalog: Catalog, view: PgRelation, *, is_pretty: bool = False) -> str | None:
-    """Return the query of a view. One with a rare form is shown as it was written, if that has the same columns."""
-    source = view.table.query or view.table.materialized_query
-    if not (source and view.has_rows):
+    """Return the query of a relation, if it has one."""
+    if not ((view.table.query or view.table.materialized_query) and view.has_rows):
         return None
-    names = [one.name for one in view.table.columns]
-    if tree := view_tree(view.table, catalog):
-        zone = zone_of_literals(stored_text(view.table, catalog))
+    return query_text(catalog, view.table, is_pretty=is_pretty)
+
+
+def query_text(catalog: Catalog, view: TableDefinition, *, is_pretty: bool = False) -> str:
+    """Return the query of a view. One with a rare form is shown as it was written, if that has the same columns."""
+    source = view.query or view.materialized_query
+    names = [one.name for one in view.columns]
+    if tree := view_tree(view, catalog):
+        zone = zone_of_literals(stored_text(view, catalog))
         with suppress(sqlite3.Error), in_zone(""), with_literals_in(zone):
             printer = _QueryPrinter(tree, catalog, Reader(source).words, is_pretty=is_pretty)
             return with_lines(printer.query(tree.query, names)) + ";"
     current = names
-    if view.table.is_typed:
+    if view.is_typed:
         with suppress(sqlite3.Error):  # it reads a table that only SQLite knows
             current = [one.name for one in compile_statement(source, catalog).columns]
     if len(current) != len(names):

@@ -19,7 +19,7 @@ from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import Tokens, folded
 
 
-class _EarlierTables:
+class EarlierTables:
     """The `Relations` that a view was compiled for. They lack the columns that its `*` must not find."""
 
     def __init__(self, catalog: Catalog, definition: str) -> None:
@@ -32,6 +32,7 @@ class _EarlierTables:
         ]
 
     def relation(self, name: str) -> Relation | None:
+        """See `Relations`."""
         if (table := self._catalog.relation(name)) is None:
             return None
         qualifiers = {name, *(alias for origin, alias in self._aliases if origin == name)}
@@ -42,6 +43,7 @@ class _EarlierTables:
         return table._replace(columns=dict(columns), query="", term_indexes=())
 
     def enums(self) -> Mapping[str, tuple[str, ...]]:
+        """See `Relations`."""
         return self._catalog.enums()
 
 
@@ -103,7 +105,7 @@ def view_tree(view: TableDefinition, catalog: Catalog) -> ViewTree | None:
     """Return None for a view that uses what only SQLite has."""
     if not view.is_typed:
         return None
-    for relations in (_EarlierTables(catalog, stored_text(view, catalog)), catalog):
+    for relations in (EarlierTables(catalog, stored_text(view, catalog)), catalog):
         try:
             query = Parser(view.query or view.materialized_query).query()
             unit = Unit(relations, compile_term, compile_query, tree=query, is_stored=True)
