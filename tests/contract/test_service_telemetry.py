@@ -54,3 +54,27 @@ def test_a_block_without_a_provider_only_passes_on_its_parent(monkeypatch):
     assert telemetry.observe("rpc.serve", "mail", parent=f"00-{'1' * 32}-{'2' * 16}-01") is not telemetry._NOTHING
     monkeypatch.setattr(metrics, "get_meter_provider", MeterProvider)
     assert telemetry.observe("queue.put", "mail") is not telemetry._NOTHING
+
+
+@pytest.mark.real
+def test_jobs_run_beside_a_version_that_takes_no_buckets(monkeypatch):
+    """An application may pin any version of OpenTelemetry without our extra."""
+
+    class OldMeter(metrics.NoOpMeter):
+        def create_histogram(self, name, unit="", description=""):
+            return super().create_histogram(name, unit, description)
+
+    monkeypatch.setattr(metrics, "get_meter", OldMeter)
+    monkeypatch.setattr(telemetry, "_durations", telemetry._durations.__wrapped__)
+
+    async def main():
+        async with quorate.open(":memory:") as db:
+            squares = db.queue("squares", keep_results="1m")
+
+            @squares.worker()
+            async def square(job: Job[int]) -> int:
+                return job.payload**2
+
+            return await squares.result(await squares.put(7))
+
+    assert asyncio.run(main()) == 49

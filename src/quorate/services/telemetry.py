@@ -90,12 +90,16 @@ def _api() -> tuple[Any, Any]:
 def _durations() -> Any:
     from opentelemetry import metrics
 
-    return metrics.get_meter("quorate").create_histogram(
+    create = functools.partial(
+        metrics.get_meter("quorate").create_histogram,
         "quorate.operation.duration",
         unit="s",
         description="Duration of operations of Quorate's services.",
-        explicit_bucket_boundaries_advisory=_BUCKETS_S,
     )
+    try:
+        return create(explicit_bucket_boundaries_advisory=_BUCKETS_S)
+    except TypeError:  # the program chooses the version, and those before 1.30 take no buckets
+        return create()
 
 
 @contextlib.contextmanager
