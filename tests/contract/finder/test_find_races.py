@@ -60,7 +60,8 @@ def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
     assert "quorate_replay.race(test, request=3).check()" in races
     assert "crash POST /redeem/<int:shop> -> shop_order" in crashes
     assert "2 requests: 1 refuted, 1 held up to 1 switch" in report
-    assert "1 passed" in report
+    assert "FAILED find-races" in report
+    assert "1 failed, 1 passed" in report
     assert 'errors="0" failures="0" skipped="0"' in (project.path / "suite.xml").read_text()
 
 

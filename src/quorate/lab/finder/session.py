@@ -67,6 +67,8 @@ class _Finder:
         self._failed_tests: set[str] = set()
         self._results: list[SearchResult] = []
         self._closing_lines: list[str] = []
+        # Why the search fails the session, or "".
+        self._failure = ""
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed:
@@ -90,6 +92,7 @@ class _Finder:
         except RerunFailed as failure:
             self._closing_lines.append(str(failure))
             self._end_the_rest(Ending.UNKNOWN, "the process of the search has ended early")
+            self._failure = "the search has ended early"
             session.exitstatus = pytest.ExitCode.INTERNAL_ERROR
         new = {one.entry for one in sightings_of(self._results)} - self._accepted
         if new and self._config.option.races_accept:
@@ -97,6 +100,7 @@ class _Finder:
             self._closing_lines.append(f"The new findings are now accepted in {self._path}.")
         elif new:
             self._closing_lines.append("FAILED: fix the new findings, or accept them with --races-accept.")
+            self._failure = self._failure or "there are new findings"
             session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
 
     def _search(self) -> None:
@@ -144,3 +148,7 @@ class _Finder:
             terminalreporter.section("find-races")
         for line in self._closing_lines:
             terminalreporter.line(line, bold=True)
+        if self._failure:
+            # Only the terminal gets this report, for its last line. To `--last-failed` it would be an unknown test.
+            report = pytest.TestReport("find-races", ("find-races", None, ""), {}, "failed", self._failure, "call")
+            terminalreporter.stats.setdefault("failed", []).append(report)
