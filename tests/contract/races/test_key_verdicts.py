@@ -3,6 +3,7 @@
 import runpy
 from functools import partial
 
+import psycopg
 import pytest
 
 from quorate.lab.prove import race
@@ -38,3 +39,14 @@ def test_an_expiry_that_was_not_tried_is_left_out(keys, redis_url, life_s):
     card = race(count, count, redis=redis_url)
     assert card.verdict == "held"
     assert ("a key expires" in str(card)) == (life_s is not None)
+
+
+def test_new_ids_may_join_collections_in_any_order(keys, redis_url, url, sql):
+    def open_account(balance):
+        with psycopg.connect(url, autocommit=True) as connection:
+            [(number,)] = connection.execute("INSERT INTO account (balance) VALUES (%s) RETURNING id", [balance])
+        keys.pipeline().sadd("set", number).zadd("feed", {number: 1}).hset("hash", number, 1).execute()
+        return keys.incr("count")
+
+    card = race(partial(open_account, 1), partial(open_account, 2), redis=redis_url)
+    assert card.verdict == "held", str(card)

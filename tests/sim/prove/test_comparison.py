@@ -4,6 +4,7 @@ import base64
 import datetime as dt
 import pickle
 import random
+import string
 import uuid
 from collections import Counter
 from http.cookies import SimpleCookie
@@ -15,7 +16,7 @@ import pytest
 from django.core import signing
 
 from quorate.lab.prove.comparison import Comparison, Observation
-from quorate.lab.prove.outcomes import Record, row_record
+from quorate.lab.prove.outcomes import Record, row_record, stored_key_records
 
 BEGINNING = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
 OLD_TOKEN = "0123456789abcdef" * 2
@@ -74,6 +75,7 @@ CASES = {
     "page": lambda r, n: [f'<input value="{r.a}">{n} left<a href="/{uuid.UUID(r.b)}">'.encode()],
     "base64": lambda r, n: [f"{base64.b64encode(r.rng.randbytes(20)).decode()} {n}"],
     "urlsafe": lambda r, n: [f"?t={base64.urlsafe_b64encode(r.rng.randbytes(21)).decode()}&n={n}"],
+    "bcrypt": lambda r, n: [f"$2b$12${''.join(r.rng.choices(string.ascii_letters + './0123456789', k=53))} {n}"],
     "bytes": lambda r, n: [[r.rng.randbytes(16), n]],
     "tokens as keys": lambda r, n: [{r.a: 5, r.b: n}],
     "session": lambda r, n: [r.signed({"cart": ["tea"] * 20 * n, "token": r.b})],
@@ -154,3 +156,31 @@ def test_a_changed_cookie_of_httpx_counts():
 
     request = httpx.Request("GET", "http://shop.test", headers={"Cookie": "a=1"})
     assert record("") == record("a=1", request=request) != record("a=2", request=request) == record("a=2; Path=/")
+
+
+REPLIES = [
+    ("set", lambda members: members),
+    ("hash", lambda members: dict.fromkeys(members, b"1")),
+    ("hash", lambda members: [part for one in members for part in (one, b"1")]),
+    ("zset", lambda members: [[one, 1.0] for one in members]),
+    ("zset", lambda members: [part for one in members for part in (one, b"1")]),
+]
+
+
+@pytest.mark.parametrize(("kind", "reply"), REPLIES)
+def test_the_members_of_a_key_are_renamed_with_their_rows(kind, reply):
+    def outcome(ids, chosen):
+        def make(run):
+            members = sorted(b"%d" % (ids[owner] + run.shift) for owner in chosen)
+            answers = {"TYPE": kind, "PTTL": -1}
+            yield from stored_key_records(b"feed", lambda verb, *_: answers.get(verb, reply(members)))
+            yield from (run.cart(number, of=owner) for owner, number in enumerate(ids))
+
+        return make
+
+    serial = outcome(range(8, 13), [0, 1, 2, 3])
+    for seed in range(10):
+        ids = random.Random(seed).sample(range(8, 13), 5)
+        assert compare(serial, outcome(ids, [0, 1, 2, 3])) == ({}, set())
+        assert compare(serial, outcome(ids, [0, 1, 2, 4]))[0]
+        assert compare(serial, outcome(ids, [0, 1, 2]))[0]

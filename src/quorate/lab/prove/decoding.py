@@ -22,6 +22,8 @@ _SIGNED: Final = (
     re.compile(rf"\A(?P<data>eyJ[\w+/]++=*+)\.[\w-]{{6}}\.{_SIGNATURE}", re.ASCII),
     re.compile(rf"(?<![\w-]){_DATA}\.[\w-]{{6}}\.{_SIGNATURE}", re.ASCII),  # itsdangerous, as in Flask's sessions
 )
+# The hash of a password from bcrypt or passlib. Its dots are random letters, and do not separate words.
+_CRYPT: Final = re.compile(r"\$(?:2[abxy]|[156]|bcrypt-sha256|pbkdf2[\w-]*+)\$[\w$=,./]{20,}+", re.ASCII)
 _PICKLE_STARTS: Final = (b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")
 # The same in base64, as Django's database cache writes them.
 _PICKLE_TEXT_STARTS: Final = ("gASV", "gAWV")
@@ -44,7 +46,7 @@ def decoded(value: str | bytes) -> Any:
         return bytes.hex(value)  # type: ignore[arg-type]  # only bytes are decoded
     if (content := _from_json(text)) is not None:
         return content
-    opened = text
+    opened = _CRYPT.sub(lambda found: found[0].replace(".", "+"), text)
     for pattern in _SIGNED:
         opened = pattern.sub(_content_of, opened)
     if (content := _from_json(opened)) is not None:

@@ -170,23 +170,44 @@ def row_record(table: str, values: Mapping[str, object], ids: Mapping[str, tuple
     return Record.of(table, marked)
 
 
-def stored_key_record(key: bytes, execute: Callable[..., Any]) -> Record:
+def stored_key_records(key: bytes, execute: Callable[..., Any]) -> list[Record]:
     """Read a key of Quorate or Redis, with a function that sends a command."""
     kind = execute("TYPE", key)
     if isinstance(kind, bytes):
         kind = kind.decode()
     command, *arguments = [b"XRANGE", b"-", b"+"] if kind == "stream" else KEY_READS.get(kind, [b"DUMP"])
-    value = execute(command, key, *arguments)
-    if kind == "stream":
-        value = [fields for _, fields in value]
-    elif kind == "set":
-        value = set(value)
-    elif kind == "hash" and isinstance(value, list):
-        value = dict(zip(value[::2], value[1::2], strict=True))
-    subject, fields = key_record(key.decode(errors="backslashreplace"), value)
+    name = key.decode(errors="backslashreplace")
+    records = [key_record(name, part) for part in _unordered_parts(kind, execute(command, key, *arguments))]
     if execute("PTTL", key) >= 0:
-        fields += ((".expires", "True"),)
-    return Record(subject, fields)
+        return [Record(subject, (*fields, (".expires", "True"))) for subject, fields in records]
+    return records
+
+
+def _unordered_parts(kind: str, reply: Any) -> list[object]:
+    """Return each member by itself, like a row. In one record, the places of members would depend on their new ids."""
+    if kind == "set":
+        return sorted(reply, key=_numeric_rank)
+    if kind == "hash":
+        return [{field: value} for field, value in _pairs_of(reply)]
+    if kind == "zset":
+        return [{"member": member, "score": score} for member, score in _pairs_of(reply)]
+    if kind == "stream":
+        return [[fields for _, fields in reply]]
+    return [reply]
+
+
+def _pairs_of(reply: Any) -> list[Any]:
+    """RESP3 has maps and lists of pairs, where RESP2 has a flat list."""
+    if isinstance(reply, Mapping):
+        reply = reply.items()
+    elif all(isinstance(one, bytes) for one in reply[::2]):
+        reply = zip(reply[::2], reply[1::2], strict=True)
+    return sorted(reply, key=lambda pair: _numeric_rank(pair[0]))
+
+
+def _numeric_rank(member: bytes) -> tuple[int, bytes]:
+    """Sort 9 before 10, so that a repetition with higher ids has its members in the same order."""
+    return len(member), member
 
 
 def key_record(name: str, value: object) -> Record:
@@ -228,7 +249,7 @@ class Stored:
                 for values in _rows_of(sql, table):
                     yield row_record(table, values, self._ids.get((name, table), {}))
         for key in user_keys(db):
-            yield stored_key_record(key, db.execute)
+            yield from stored_key_records(key, db.execute)
         for name in db.queue_names():
             counts = db.queue(name).counts()
             if count := counts.ready + counts.delayed + counts.blocked:

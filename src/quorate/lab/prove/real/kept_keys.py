@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from quorate.kernel.errors import UsageError
 from quorate.lab.prove.fixtures import KEY_COUNT_MAX
 from quorate.lab.prove.forks import NoVerdict
-from quorate.lab.prove.outcomes import Record, stored_key_record
+from quorate.lab.prove.outcomes import Record, stored_key_records
 from quorate.lab.prove.real.kept_rows import PATIENCE_S
 
 _PARKED_MS: Final = 3_600_000
@@ -63,7 +63,7 @@ class KeptKeys:
         self._original: dict[bytes, _Dump | None] = {}
         # The content with which each run begins, and what this run has changed.
         self._start: dict[bytes, _Dump] = {}
-        self._first_records: dict[bytes, Record] = {}
+        self._first_records: dict[bytes, list[Record]] = {}
         self._touched: set[bytes] = set()
         # The keys that have their true time to live → since when.
         self._in_use: dict[bytes, float] = {}
@@ -196,15 +196,16 @@ class KeptKeys:
 
     # -- outcomes --------
 
-    def _records(self, keys: Iterable[bytes]) -> dict[bytes, Record]:
-        found = {}
-        for key in keys:
-            if self.ask("EXISTS", key):
-                subject, fields = stored_key_record(key, self.ask)
-                if key.startswith(self._cache_prefixes):
-                    subject = f"cache {subject.removeprefix('key ')}"
-                found[key] = Record(subject, fields)
-        return found
+    def _records(self, keys: Iterable[bytes]) -> dict[bytes, list[Record]]:
+        return {key: self._records_of(key) for key in keys if self.ask("EXISTS", key)}
+
+    def _records_of(self, key: bytes) -> list[Record]:
+        records = stored_key_records(key, self.ask)
+        if not key.startswith(self._cache_prefixes):
+            return records
+        if len(records) > 1:  # a cache may lose a whole key, but not one of its members
+            records = [Record(subject, (*fields, (".size", str(len(records))))) for subject, fields in records]
+        return [Record(f"cache {subject.removeprefix('key ')}", fields) for subject, fields in records]
 
     def begin_runs(self) -> list[Record]:
         """Make the present content the start of each run, and return it."""
@@ -213,7 +214,7 @@ class KeptKeys:
             self._start[key] = self._start[key]._replace(life_ms=self._lives_ms[key])
         self._first_records = self._records(sorted(self._start))
         self.undo_run()
-        return list(self._first_records.values())
+        return [one for records in self._first_records.values() for one in records]
 
     def changes(self) -> tuple[list[Record], list[Record]]:
         """Return the keys that the run has used, as they are and as they were."""
@@ -222,9 +223,8 @@ class KeptKeys:
             raise NoVerdict(f"another client writes {min(self._foreign)!r}; give the test its own Redis database")
         keys = sorted(self._touched)
         self._left |= self._signs(keys)
-        return list(self._records(keys).values()), [
-            self._first_records[key] for key in keys if key in self._first_records
-        ]
+        added = [one for records in self._records(keys).values() for one in records]
+        return added, [one for key in keys for one in self._first_records.get(key, ())]
 
     # -- putting back --------
 
