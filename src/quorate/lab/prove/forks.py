@@ -1,17 +1,20 @@
 """Runs a function in a copy of this process, so that each run begins with the same objects, caches and globals."""
 
+import faulthandler
 import os
 import pickle
 import signal
 import traceback
 import warnings
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from quorate.kernel.errors import UsageError
 from quorate.operating_system import prepare_forked_child
 
 T = TypeVar("T")
+
+_STANDARD_ERROR: Final = 2
 
 
 class NoVerdict(Exception):
@@ -22,8 +25,12 @@ class Missing(Exception):
     """The code uses a store of the test that the proof has not opened: the `id` of a client, or a `Login`."""
 
 
-def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:
-    """Return the result of a function that runs after fork(). Raise NoVerdict if it dies or takes too long."""
+def in_child(function: Callable[[], T], *, timeout_s: int) -> T:
+    """Return the result of a function that runs after fork(). Raise NoVerdict if it dies or takes too long.
+
+    The child has only the calling thread. If another thread held a lock at that moment, the child would wait for it
+    forever. So each child has a time limit, at which it prints where it waits.
+    """
     reading, writing = os.pipe()
     with warnings.catch_warnings(action="ignore"):  # about the threads of the test's clients, which survive a fork
         child = os.fork()
@@ -31,7 +38,9 @@ def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:
         try:
             os.close(reading)
             prepare_forked_child()
+            faulthandler.unregister(signal.SIGALRM)  # the parent may be such a child too
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            faulthandler.register(signal.SIGALRM, _STANDARD_ERROR, chain=True)
             signal.alarm(timeout_s)
             with os.fdopen(writing, "wb") as pipe:
                 pipe.write(_outcome_of(function))
@@ -54,6 +63,15 @@ def in_child(function: Callable[[], T], *, timeout_s: int = 0) -> T:
     if isinstance(result, Exception):
         raise result
     return result
+
+
+def in_grandchild(function: Callable[[], T], *, timeout_s: int) -> T:
+    """Like `in_child`, for a function that `in_child` runs. Its own time limit begins again afterwards."""
+    signal.alarm(0)
+    try:
+        return in_child(function, timeout_s=timeout_s)
+    finally:
+        signal.alarm(timeout_s)
 
 
 def _outcome_of(function: Callable[[], object]) -> bytes:

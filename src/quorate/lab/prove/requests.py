@@ -21,7 +21,7 @@ from quorate.lab.prove.comparison import Comparison, Observation, Reference
 from quorate.lab.prove.cures import crash_cure, explain, find_race, shown, title_of
 from quorate.lab.prove.details import Details, varying_names
 from quorate.lab.prove.fixtures import Fixtures
-from quorate.lab.prove.forks import Missing, NoVerdict, in_child
+from quorate.lab.prove.forks import Missing, NoVerdict, in_child, in_grandchild
 from quorate.lab.prove.id_flow import IdFlow
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
 from quorate.lab.prove.orders import Order
@@ -156,7 +156,10 @@ def prove_requests(
         try:
             while True:
                 try:
-                    return in_child(lambda: make_proof(card, requests, scenario, Stage(fixtures, access)).search(plan))
+                    return in_child(
+                        lambda: make_proof(card, requests, scenario, Stage(fixtures, access)).search(plan),
+                        timeout_s=REAL_S_MAX,
+                    )
                 except Missing as missing:
                     [store] = missing.args
                 for keeper in access.keepers:
@@ -201,7 +204,7 @@ class _Proof:
         card = self._card
         try:
             self._stage.warm_up(
-                in_child(functools.partial(self._perform, Plan(is_serial=True)), timeout_s=REAL_S_MAX).modules
+                in_grandchild(functools.partial(self._perform, Plan(is_serial=True)), timeout_s=REAL_S_MAX).modules
             )
             (self._race if card.kind == "race" else self._crash)(plan)
         except NoVerdict as obstacle:
@@ -385,7 +388,7 @@ class _Proof:
 
     def _timed(self, plan: Plan) -> Trace:
         began_s = time.time()
-        trace = in_child(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
+        trace = in_grandchild(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
         trace.spans += ((began_s, time.time()),)
         return trace
 

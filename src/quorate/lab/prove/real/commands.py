@@ -78,6 +78,10 @@ class RedisCommands:
         intercept(driver.commands.core.Script, "__call__", self._call_script)
 
     def _keeper_of(self, connection: Any) -> Keeper:
+        if type(connection).__module__.startswith("fakeredis"):
+            raise self._links.refuse(
+                "uses fakeredis, which a proof cannot follow; use a real Redis, and pass redis=URL"
+            )
         options = {
             name: getattr(connection, name) for name in ("host", "port", "path", "db") if hasattr(connection, name)
         }
