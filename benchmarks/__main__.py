@@ -391,6 +391,22 @@ def second_year(
 
 
 @app.command()
+def shop_soak(
+    output: Annotated[Path, typer.Argument(help="A new directory for the samples, the data and the logs.")],
+    minutes: Annotated[float, typer.Option(min=1)] = 120,
+    rate: Annotated[float, typer.Option(min=0.5, help="Orders per second, at most.")] = 2,
+) -> None:
+    """Run the demo's shop with backups and faults, look for growth, restore it, and check its books. Linux."""
+    from benchmarks.shop_soak.run import soak
+
+    if output.exists():
+        raise typer.BadParameter(f"{output} exists; choose a new directory")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if not soak(output.resolve(), typer.echo, length_s=60 * minutes, orders_per_s=rate):
+        raise typer.Exit(1)
+
+
+@app.command()
 def growth(
     keys: Annotated[list[int] | None, typer.Argument(min=1, help="Numbers of keys; none: 100000 1000000.")] = None,
     elements: Annotated[int, typer.Option(min=0, help="Size of the large collections; 0: none.")] = 1_000_000,

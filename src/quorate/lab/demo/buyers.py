@@ -24,11 +24,11 @@ class Buyers:
         self.recorder = Recorder()
         self.is_stopping = False
 
-    async def run(self, buyer: int) -> None:
+    async def run(self, buyer: int, pause_max_s: float = _PAUSE_MAX_S) -> None:
         """Act as one buyer until `is_stopping`."""
         rng = random.Random(buyer)
         while not self.is_stopping:
-            await asyncio.sleep(rng.uniform(0, _PAUSE_MAX_S))
+            await asyncio.sleep(rng.uniform(0, pause_max_s))
             call = self.recorder.invoke(process=self._processes[buyer], worker=buyer, f="read", key="page", value=None)
             await self._send(call, "/", None)
             await self.order(buyer, rng.choice(list(PRICES_CENTS)), rng.randint(1, 3))

@@ -23,7 +23,7 @@ from quorate.process.config_file import load_config
 from quorate.process.local_configs import write_local_configs
 
 NODES: Final = (NodeId(1), NodeId(2), NodeId(3))
-_NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}
+NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}
 _SHOP: Final = "quorate.lab.demo.shop"
 _LOCK_FILE: Final = ".quorate-demo"
 _POSTGRES_DATA: Final = "postgresql"
@@ -77,31 +77,32 @@ class Deployment:
             await self.pause()
 
     def _start(self, number: NodeId, command: list[str]) -> None:
-        log = self.logs / f"{_NAMES[number]}.log"
+        log = self.logs / f"{NAMES[number]}.log"
         self.children.start(number, command, log=log, directory=self.cluster, environment=self._environment)
 
     async def pause(self) -> None:
         """Wait between two polls. Raise Unreachable if a process has ended by itself."""
         if trouble := self.children.trouble():
             _word, number, cause = trouble.split(" ", 2)
-            raise errors.Unreachable(f"{_NAMES[NodeId(int(number))]} {cause}; see {self.logs}")
+            raise errors.Unreachable(f"{NAMES[NodeId(int(number))]} {cause}; see {self.logs}")
         await asyncio.sleep(0.2)
 
-    async def _statuses(self) -> dict[NodeId, Any]:
+    async def statuses(self) -> dict[NodeId, Any]:
+        """Return the status of each node that answers."""
         asked = (request(one.http, "/status", token=self.token, timeout_s=5) for one in self.listen.values())
         answers = zip(NODES, await asyncio.gather(*asked), strict=True)
         return {node: json.loads(answer.body)["node"] for node, answer in answers if answer.status == 200}
 
     async def leadership(self) -> Leadership:
         """Return the newest leader."""
-        found = await self._statuses()
+        found = await self.statuses()
         leaders = [node for node, status in found.items() if status["role"] == "leader"]
         return newest_leader({node: status["term"] for node, status in found.items()}, leaders)
 
     async def wait_until_healthy(self) -> NodeId:
         """Wait until all nodes vote, need no repair, and follow one leader; return that leader."""
         while True:
-            found = (await self._statuses()).values()
+            found = (await self.statuses()).values()
             leaders = [one["leader"] for one in found if one["role"] in {"leader", "follower"} and not one["repairs"]]
             if leaders and leaders[0] and leaders == leaders[:1] * len(NODES):
                 return NodeId(leaders[0])

@@ -38,7 +38,7 @@ def run_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql:
         demo = _Demo(deployment, console)
         runner.run(demo.load(has_bug=has_bug))
         console.print("Waiting for the last jobs, and checking the books.")
-        result = demo.judge(runner.run(_final_books(deployment)), directory)
+        result = demo.judge(runner.run(final_books(deployment)), directory)
     present(result, console, has_bug=has_bug, on_postgresql=on_postgresql)
     return result.exit_status
 
@@ -80,7 +80,7 @@ async def _start(deployment: Deployment, console: Console) -> None:
     )
 
 
-async def _final_books(deployment: Deployment) -> Books:
+async def final_books(deployment: Deployment) -> Books:
     """Wait for the background work, unless it is stuck. The page is not a snapshot, so it must repeat."""
     before, deadline = None, time.monotonic() + _PHASE_TIMEOUT_S / 2
     async with _phase(deployment, "finish its jobs"):

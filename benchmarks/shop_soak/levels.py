@@ -1,0 +1,78 @@
+"""Decides whether anything has grown: compares the last quarter of the samples with the second.
+
+The first quarter fills the caches and the repository. Medians hide the samples that a fault has disturbed.
+"""
+
+import statistics
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from benchmarks.shop_soak.samples import Sample
+
+_MB = 1_000_000
+# Not a factor, because a leak adds the same to a small and to a large process.
+_HEAP_GROWTH_MB_MAX = 10
+# A web process starts its threads and their connections only when it needs them.
+_COUNT_GROWTH_MAX = 8
+# The speed of a shared machine varies. A cost in proportion to the orders so far would grow by 7 / 3.
+_TIME_FACTOR_MAX = 1.5
+# An order leaves two rows, the result of its task, and the record of its workflow.
+_DISK_BYTES_PER_ORDER_MAX = 4_000
+# The log is trimmed only at checkpoints.
+_DISK_SWING_MB = 10
+
+_Measure = Callable[[Sample], float | None]
+
+
+class Level(NamedTuple):
+    """One quantity in the second and in the last quarter, and the most that it may be in the last."""
+
+    name: str
+    early: float
+    late: float
+    limit: float
+
+
+def lasting_pids(samples: Sequence[Sample]) -> list[int]:
+    """Return the processes that lived from the second quarter to the end."""
+    judged = samples[len(samples) // 4 :]
+    return [pid for pid in judged[0].processes if all(pid in sample.processes for sample in judged)]
+
+
+def levels(samples: Sequence[Sample]) -> Iterator[Level]:
+    """Yield each quantity that must stay level, or follow the data."""
+    for pid in lasting_pids(samples):
+        yield from _process_levels(samples, pid)
+    early, late = _medians(samples, lambda one: len(one.processes))
+    yield Level("processes", early, late, early + 1)
+    early, late = _medians(samples, lambda one: one.median_ms)
+    yield Level("ms until an order is answered", early, late, early * _TIME_FACTOR_MAX)
+    early, late = _medians(samples, lambda one: one.cpu_ms_per_order)
+    yield Level("ms of processor time for an order", early, late, early * _TIME_FACTOR_MAX)
+    for folder in samples[0].disk_bytes:
+        yield _disk_level(samples, folder)
+
+
+def _process_levels(samples: Sequence[Sample], pid: int) -> Iterator[Level]:
+    name = f"{samples[-1].processes[pid].name}, process {pid}"
+    early, late = _medians(samples, lambda one: one.processes[pid].heap_bytes / _MB)
+    yield Level(f"{name}: MB of memory", early, late, early + _HEAP_GROWTH_MB_MAX)
+    early, late = _medians(samples, lambda one: one.processes[pid].file_count)
+    yield Level(f"{name}: open files", early, late, early + _COUNT_GROWTH_MAX)
+    early, late = _medians(samples, lambda one: one.processes[pid].thread_count)
+    yield Level(f"{name}: threads", early, late, early + _COUNT_GROWTH_MAX)
+
+
+def _disk_level(samples: Sequence[Sample], folder: str) -> Level:
+    early_count, late_count = _medians(samples, lambda one: one.order_count)
+    data_mb = (late_count - early_count) * _DISK_BYTES_PER_ORDER_MAX / _MB
+    early, late = _medians(samples, lambda one: one.disk_bytes[folder] / _MB)
+    return Level(f"{folder}: MB on disk", early, late, early + data_mb + _DISK_SWING_MB)
+
+
+def _medians(samples: Sequence[Sample], measure: _Measure) -> tuple[float, float]:
+    def median(part: Sequence[Sample]) -> float:
+        return statistics.median(value for value in map(measure, part) if value is not None)
+
+    quarter = len(samples) // 4
+    return median(samples[quarter : 2 * quarter]), median(samples[-quarter:])

@@ -1,0 +1,84 @@
+"""Measures the processes, the directories and the orders of a running shop."""
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import psutil
+
+from quorate.kernel import MILLISECOND, SECOND
+from quorate.lab.demo.deployment import NAMES, NODES, Deployment
+from quorate.lab.load import Recorder, latencies
+
+
+class Usage(msgspec.Struct):
+    """What one process holds."""
+
+    name: str
+    # Resident memory without mapped files.
+    heap_bytes: int
+    file_count: int
+    thread_count: int
+    cpu_s: float
+
+
+class Sample(msgspec.Struct):
+    """The state at one time, and the costs of the orders since the previous sample; None if there were none."""
+
+    at_s: float
+    order_count: int
+    processes: dict[int, Usage]
+    disk_bytes: dict[str, int]
+    median_ms: float | None = None
+    longest_ms: float | None = None
+    cpu_ms_per_order: float | None = None
+
+
+def take_sample(deployment: Deployment, recorder: Recorder, previous: Sample | None) -> Sample:
+    """Measure now."""
+    orders = [call for call in recorder.calls if call.is_update and call.outcome == "ok"]
+    folders = [*(NAMES[node] for node in NODES), "backups"]
+    sample = Sample(
+        at_s=recorder.now_ns() / SECOND,
+        order_count=len(orders),
+        processes=dict(_usages(deployment)),
+        disk_bytes={name: stored_bytes(deployment.cluster / name) for name in folders},
+    )
+    if previous is None or previous.order_count == sample.order_count:
+        return sample
+    recent = latencies([call for call in orders if call.complete_ns / SECOND > previous.at_s])
+    cpu_s = sum(usage.cpu_s for usage in sample.processes.values())
+    cpu_s -= sum(usage.cpu_s for pid, usage in previous.processes.items() if pid in sample.processes)
+    sample.median_ms = recent.p50_ns / MILLISECOND
+    sample.longest_ms = recent.max_ns / MILLISECOND
+    sample.cpu_ms_per_order = 1000 * cpu_s / (sample.order_count - previous.order_count)
+    return sample
+
+
+def _usages(deployment: Deployment) -> Iterator[tuple[int, Usage]]:
+    for number, pid in deployment.children.pids().items():
+        parent = psutil.Process(pid)
+        for process in (parent, *parent.children(recursive=True)):
+            with contextlib.suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has just ended
+                memory = process.memory_info()
+                times = process.cpu_times()
+                usage = Usage(
+                    name=NAMES[number],
+                    heap_bytes=memory.rss - memory.shared,
+                    file_count=process.num_fds(),
+                    thread_count=process.num_threads(),
+                    cpu_s=times.user + times.system,
+                )
+                yield process.pid, usage
+
+
+def stored_bytes(directory: Path) -> int:
+    """Return the space that the files below a directory take, while others may come and go."""
+    total = 0
+    for folder, _folders, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total += Path(folder, name).stat().st_blocks * 512
+    return total
