@@ -40,6 +40,7 @@ from quorate.server.backup_writer import run_writer
 from quorate.server.config import Keyspace, Site
 from quorate.server.formats import Formats
 from quorate.server.members import Members
+from quorate.server.memory import trailing_bytes_max
 from quorate.server.part import KeyspacePart, Part
 from quorate.server.raft_part import Replica
 from quorate.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
@@ -99,7 +100,7 @@ class _Recent:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._entries: OrderedDict[int, Entry] = OrderedDict()
-        self._free_bytes = _RECENT_BYTES_MAX // replica.context.config.group_count
+        self._used_bytes = 0
         self._unarchived: Unarchived | None = None
         replica.on_committed = self._add
 
@@ -117,11 +118,21 @@ class _Recent:
     def _add(self, entries: Sequence[Entry]) -> None:
         for entry in entries:
             self._entries[entry.index] = entry
-            self._free_bytes -= memory_of(entry)
-        while self._free_bytes < 0 and self._entries:
-            self._free_bytes += memory_of(self._entries.popitem(last=False)[1])
+            self._used_bytes += memory_of(entry)
+        bytes_max = self._bytes_max()
+        while self._used_bytes > bytes_max and self._entries:
+            self._used_bytes -= memory_of(self._entries.popitem(last=False)[1])
         if self._unarchived is not None:
             self._unarchived.add(self._replica.group_id, entries)
+
+    def _bytes_max(self) -> int:
+        config = self._replica.context.config
+        bytes_max = _RECENT_BYTES_MAX // config.group_count
+        if self._unarchived is None:
+            return bytes_max
+        # An archive runs all the time, so it must fit into the memory of the node. The log has a share for its newest
+        # entries, which are the same objects as these. The disk has the older ones.
+        return min(bytes_max, trailing_bytes_max(config))
 
     def _in_memory(self, since: int, until: int) -> list[Entry]:
         """Return as many of the last entries of a span as follow each other."""
