@@ -304,24 +304,36 @@ class PageTree:
             for offset in offsets_of(page)[_search(page, bound, 1)[0] :: step]:
                 yield from self._leaves(NODE.unpack_from(page, offset)[0], height - 1, bound, step)
 
-    def verify_paths(self, keys: list[bytes]) -> None:
-        """Verify the pages that LMDB reads to find some sorted keys, each once and without the cache."""
-        if self.shape.depth and keys:
-            self._verify_below(self.shape.root, self.shape.depth - 1, keys)
+    def verify_paths(self, keys: list[bytes], verified: set[int]) -> None:
+        """Verify the pages that LMDB reads to find some sorted keys, even if the cache has them.
 
-    def _verify_below(self, number: int, height: int, keys: list[bytes]) -> None:
-        page, start = self.file.read(number), 0
+        `verified` has the pages that the same transaction has verified before, and gets these.
+        """
+        if self.shape.depth and keys:
+            self._verify_below(self.shape.root, self.shape.depth - 1, keys, verified)
+
+    def _verify_below(self, number: int, height: int, keys: list[bytes], verified: set[int]) -> None:
+        page = b""
+        if number not in verified:
+            page = self.file.read(number)
+            verified.add(number)
         if not height:
             return
-        if len(keys) < _DECODING_SEARCH_COUNT:
-            for offset, same in groupby(keys, lambda key: _search(page, key, 1)[1]):
-                self._verify_below(NODE.unpack_from(page, offset)[0], height - 1, list(same))
-            return
-        bounds, children = _CACHES[True].get(xxh3_64_intdigest(page)) or (keys_of(page), children_of(page))
+        sums = self.file.sums
+        decoded = _CACHES[True].get(sums[number]) if sums else None
+        if decoded is None:
+            page = page or self.file.read(number)
+            if len(keys) < _DECODING_SEARCH_COUNT:
+                for offset, same in groupby(keys, lambda key: _search(page, key, 1)[1]):
+                    self._verify_below(NODE.unpack_from(page, offset)[0], height - 1, list(same), verified)
+                return
+            decoded = keys_of(page), children_of(page)
+        bounds, children = decoded
+        start = 0
         while start < len(keys):
             place = bisect_right(bounds, keys[start], 1)
             end = bisect_left(keys, bounds[place], start) if place < len(bounds) else len(keys)
-            self._verify_below(children[place - 1], height - 1, keys[start:end])
+            self._verify_below(children[place - 1], height - 1, keys[start:end], verified)
             start = end
 
 

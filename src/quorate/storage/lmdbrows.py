@@ -205,7 +205,8 @@ class Writer:
         self._transaction = transaction
         self._tables = tables
         self._before = before
-        before.values.verify_paths([b"", b"\xff"])
+        self._verified: set[int] = set()
+        before.values.verify_paths([b"", b"\xff"], self._verified)
         with transaction.cursor(tables.values) as cursor:
             # Whether a row of a key may have an address.
             self.has_addresses = bool(cursor.last())
@@ -218,7 +219,7 @@ class Writer:
         """Store pairs. None removes the key; the last pair of a key wins."""
         # Sorted, so that adjacent keys use the same pages; `putmulti` loops in C.
         latest = dict(pairs)
-        self._before.keys.verify_paths(sorted(map(encode_key, latest)))
+        self._before.keys.verify_paths(sorted(map(encode_key, latest)), self._verified)
         removed = sorted(key for key, value in latest.items() if value is None)
         self._put_values({address: None for key in removed if (address := self._remove(encode_key(key)))})
         with self._transaction.cursor(self._tables.keys) as cursor:
@@ -230,7 +231,7 @@ class Writer:
     def _put_values(self, values: dict[bytes, bytes | None]) -> None:
         """Replace or remove values by their addresses."""
         addresses = sorted(values)
-        self._before.values.verify_paths(addresses)
+        self._before.values.verify_paths(addresses, self._verified)
         for address in addresses:
             if (sealed := values[address]) is None:
                 self._transaction.delete(address, db=self._tables.values)
@@ -291,7 +292,7 @@ class Writer:
                 other = span.dependent(*read_pair(self._path, self._before, stored, row))
                 if other is not None:
                     erased.append(encode_key(other))
-        self._before.keys.verify_paths(sorted(erased))
+        self._before.keys.verify_paths(sorted(erased), self._verified)
         for stored in erased:
             self._orphan(stored)
         return span._replace(start=keys[count][1:]) if len(keys) > count else None
@@ -308,7 +309,7 @@ class Writer:
             self._transaction.put(name, seal(name, self._pop_list(name) + lows), db=self._tables.values)
 
     def _pop_list(self, name: bytes) -> bytes:
-        self._before.values.verify_paths([name])
+        self._before.values.verify_paths([name], self._verified)
         sealed = self._transaction.pop(name, db=self._tables.values)
         return b"" if sealed is None else unseal(self._path, name, sealed)
 
