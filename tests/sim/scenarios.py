@@ -21,6 +21,7 @@ import pytest
 
 from quorate.lab.jobs import Drive, make_job, open_engine, open_results
 from quorate.server.sql import recent_commits
+from tests import searches
 from tests.sim import test_consistent_restores, test_founding, test_moves_faults
 from tests.sim.healing import test_backups_while_healing, test_spares
 from tests.sim.joint import campaign as joint_campaign
@@ -81,6 +82,7 @@ def run_seed(name: str, seed: int) -> tuple[str, float]:
     log = logging.handlers.BufferingHandler(capacity=sys.maxsize)
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(logging.root, "handlers", [log])
+        monkeypatch.setattr(searches, "is_soaking", True)
         SCENARIOS[name](seed, monkeypatch)
     # A node that differs from the others is rebuilt, so only the log shows it.
     differences = [record.getMessage() for record in log.buffer if "differ" in record.getMessage()]
