@@ -250,6 +250,8 @@ class Archiver:
     async def _follow_history(self, next_backup: Callable[[float], float], interval_s: float) -> None:
         with closing(self._log_source):
             self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
+            if self._newest is not None and not self._repository.is_metered:
+                self._take_inventory()  # a directory may have been unmounted for a part of the log
             tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
             tasks.append(asyncio.create_task(self.ownership.watch(self._log_source.fork())))
             try:

@@ -18,7 +18,7 @@ import msgspec
 
 from quorate.backups.archiver import Archiver
 from quorate.backups.histories import history_location
-from quorate.backups.objects import open_objects
+from quorate.backups.objects import Objects, open_objects
 from quorate.backups.repository import Repository
 from quorate.kernel import NodeId
 from quorate.kernel.errors import QuorateError, Stopped
@@ -43,6 +43,7 @@ class _Keeper:
         self._waiting: dict[int, asyncio.Future[list[Any]]] = {}
         self._archived_at = time.monotonic()
         self._archiver: Archiver | None = None
+        self._label = ""
 
     async def listen(self, reader: asyncio.StreamReader) -> None:
         """Pass on the replies of the node until it is gone."""
@@ -66,26 +67,43 @@ class _Keeper:
         send_message(self._writer, "note", work, cause)
         if work == "log" and not cause:
             self._archived_at = time.monotonic()
+            if self._label:
+                send_message(self._writer, "label", self._label)
         elif work == "log" and time.monotonic() - self._archived_at > _FAILING_S_MAX:
             raise Stopped(cause)  # another node may do better
 
-    async def work(self) -> None:
-        """Work until the key is rotated or something fails, and tell the node."""
+    async def work(self, label: str) -> None:
+        """Work until the key is rotated, the directory is replaced or something fails, and tell the node."""
         settings, cause = self._settings, ""
         try:
             repository = Repository(open_objects(settings.repository), KeyRing(settings.key))
             repository.objects.create(f"nodes/{self.env.node}", b"")
             archiver = Archiver(self, repository, self._say, settings.seconds("keep"), on_outcome=self._note)
             self._archiver, every_s = archiver, settings.seconds("every")
-            jobs = (
+            jobs = [
                 archiver.follow(lambda last_s: last_s + every_s, settings.seconds("log_every")),
                 self._test_regularly(archiver),
                 self._wait_for_rotation(repository.keys),
-            )
+            ]
+            if not repository.is_metered:
+                self._take_label(repository.objects, label)
+                jobs.append(self._wait_for_other_directory(repository.objects))
             await next(iter(asyncio.as_completed(jobs)))
         except Exception as error:  # noqa: BLE001  (the node shows it)
             cause = str(error) if isinstance(error, QuorateError | OSError) else repr(error)
         send_message(self._writer, "end", cause)
+
+    def _take_label(self, directory: Objects, last: str) -> None:
+        """Keep the `DirectoryLabel` of the last keeper if this is its directory, and otherwise create one."""
+        self._label = last
+        if last not in directory.names("nodes"):
+            self._label = f"label-{self.env.rng.getrandbits(64):016x}"
+            directory.create(f"nodes/{self._label}", b"")
+
+    async def _wait_for_other_directory(self, directory: Objects) -> None:
+        """Return when a mount has come or gone. The archiver must start again, to learn where the log ends there."""
+        while self._label in directory.names("nodes"):  # noqa: ASYNC110
+            await asyncio.sleep(1)
 
     async def _wait_for_rotation(self, keys: KeyRing) -> None:
         while KeyRing(self._settings.key).current == keys.current:  # noqa: ASYNC110
@@ -147,8 +165,9 @@ class _Keeper:
 async def _main() -> None:
     reader, writer = await asyncio.open_connection(sock=socket.socket(fileno=0))
     if first := await next_message(reader):
-        keeper = _Keeper(writer, *first)
-        working = asyncio.create_task(keeper.work())
+        *arguments, label = first
+        keeper = _Keeper(writer, *arguments)
+        working = asyncio.create_task(keeper.work(label))
         await keeper.listen(reader)
         working.cancel()
         os.killpg(os.getpid(), signal.SIGKILL)  # the node was killed, and this group has the restore test too

@@ -1,16 +1,20 @@
 """Objects that are written once, completely or not at all: in a directory, or in S3."""
 
 import os
+import re
 import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from quorate.backups.bucket import Bucket
 from quorate.kernel.errors import UsageError
 from quorate.operating_system import sync_file
 from quorate.runtime import sync_directory
+
+# What other programs read as a bucket, a host, a home directory or a variable.
+_MISTAKEN_FOLDER: Final = re.compile(r"[sS]3:.*|.+:|~|\$.+")
 
 
 class Unreadable(OSError):
@@ -39,7 +43,14 @@ def open_objects(location: str) -> Objects:
         return Bucket(location)
     if "://" in location or not location:
         raise UsageError(f"a repository is a directory or s3://bucket/prefix, got {location!r}")
-    return _Directory(Path(location))
+    root = Path(location)
+    for folder in (root, *root.parents):
+        if _MISTAKEN_FOLDER.fullmatch(folder.name) and not os.path.isdir(folder):
+            raise UsageError(
+                f"the repository {location} would be in a new local folder named {folder.name!r}; "
+                "give s3://bucket/prefix or a full path, or create that folder"
+            )
+    return _Directory(root)
 
 
 class _Directory:

@@ -6,7 +6,8 @@
     blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
     log/SEGMENT        rows of the committed log; the name is a `Segment`
     keys/N-ID          the Nth key that has encrypted objects; no run may use an earlier one, or none
-    nodes/ID           empty; by it, the other nodes see that they share a directory with the one that writes
+    nodes/ID           empty; by it, nodes of 0.3.0 see that they share a directory with the one that writes
+    nodes/label-N      empty; it tells a directory from any other at the same path, such as a bare mount point
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
     writers/N          who writes here, and who below `histories/`; see that module

@@ -70,13 +70,13 @@ class _Readiness:
         self._due_at = 0.0
         self._result: subprocess.CompletedProcess[str]
 
-    def require(self, settings: Backups, keeper: int) -> None:
+    def require(self, settings: Backups, keeper: int, label: str = "") -> None:
         """Raise UsageError or OSError if this node could not continue the work of the keeper."""
         keys, place = KeyRing(settings.key), settings.repository
         if not keeper:
             return
         if "://" not in place:
-            if not Path(place, "nodes", str(keeper)).exists():
+            if not Path(place, "nodes", label or str(keeper)).exists():
                 raise OSError(
                     f"{place} is not shared with node {keeper}, so the backups would be lost with that machine"
                 )
@@ -131,13 +131,16 @@ class _Standby:
         elif self._thread.is_alive():
             self._note(f"{settings.repository} does not answer")
         else:  # not in a pool, because a hanging file system must not keep the node from stopping
-            self._thread = threading.Thread(target=self._check, args=(settings, self._duty.keeper), daemon=True)
+            keeper = self._duty.keeper
+            last = self._duty.label
+            label = last.name if last.node == keeper else ""  # a keeper of 0.3.0 reports none
+            self._thread = threading.Thread(target=self._check, args=(settings, keeper, label), daemon=True)
             self._thread.start()
 
-    def _check(self, settings: Backups, keeper: int) -> None:
+    def _check(self, settings: Backups, keeper: int, label: str) -> None:
         problem = ""
         try:
-            self._readiness.require(settings, keeper)
+            self._readiness.require(settings, keeper, label)
         except (UsageError, OSError) as cause:
             problem = str(cause)
         self._note(problem)
@@ -179,8 +182,9 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
             )
         node.on_look.append(hurry)
         try:
-            send_message(writer, node.config.node, settings, str(scratch), node.config.storage.free_bytes_min)
-            await _serve(node, duty, reader, writer)
+            reserve_bytes = node.config.storage.free_bytes_min
+            send_message(writer, node.config.node, settings, str(scratch), reserve_bytes, duty.label.name)
+            await _serve(node, duty, settings, reader, writer)
         finally:
             node.on_look.remove(hurry)
             with suppress(ProcessLookupError, PermissionError):
@@ -190,7 +194,9 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
             await _clear(scratch)
 
 
-async def _serve(node: Node, duty: BackupDuty, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve(
+    node: Node, duty: BackupDuty, settings: Backups, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     """Answer the child until it wants to be started again. Raise Stopped if it has failed."""
 
     async def ask(token: int, *args: Any) -> None:
@@ -209,6 +215,8 @@ async def _serve(node: Node, duty: BackupDuty, reader: asyncio.StreamReader, wri
                 log.log(logging.WARNING if "warning: " in line else logging.INFO, "%s", line.removeprefix("warning: "))
             case ["note", work, cause]:
                 await duty.note(work, cause)
+            case ["label", name]:
+                await duty.note_label(settings.repository, name)
             case ["archived", tokens]:
                 await duty.confirm(tokens)
             case ["end", ""]:

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.kernel import MILLISECOND, NodeId
 from quorate.kernel.errors import QuorateError
@@ -27,6 +27,7 @@ from quorate.store import NodeInfo
 log = logging.getLogger("quorate.backups")
 
 _KEEPER: Final = b"backup:keeper"
+_LABEL: Final = b"backup:label"
 _AWAITED: Final = b"backup:awaited"
 _PROBLEMS: Final = b"backup:problems"
 _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
@@ -40,6 +41,17 @@ _LEAVING_S_MAX: Final = 8.0
 _REST_S: Final = 30.0
 _AHEAD_MS_MAX: Final = 900_000
 _DATE_MS_MAX: Final = 1 << 47
+
+
+class DirectoryLabel(NamedTuple):
+    """An empty file with a random name, in the directory to which a keeper has last written.
+
+    A path does not identify a directory: without its mount, it leads to the local disk.
+    """
+
+    node: int = 0
+    repository: str = ""
+    name: str = ""
 
 
 class BackupDuty:
@@ -61,6 +73,26 @@ class BackupDuty:
     def keeper(self) -> int:
         """The node that takes the backups, or 0."""
         return _number(self._members, _KEEPER)
+
+    @property
+    def label(self) -> DirectoryLabel:
+        """The last label; an empty one if no keeper has reported any."""
+        match self._members.query([b"HMGET", _LABEL, b"node", b"repository", b"name"]):
+            case [bytes(node), bytes(repository), bytes(name)]:
+                return DirectoryLabel(int(node), repository.decode(), name.decode())
+        return DirectoryLabel()
+
+    async def note_label(self, repository: str, name: str) -> None:
+        """Tell all nodes to which directory this one writes. Repeat the call, because it does not report failures."""
+        last = self.label
+        if last == (self._own, repository, name):
+            return
+        if last.repository == repository and last.name != name:
+            cause = f"{repository} lacks what node {last.node} has written there; check that it is mounted everywhere"
+            await self.note("gap", cause)
+        fields = [b"node", b"%d" % self._own, b"repository", repository.encode(), b"name", name.encode()]
+        with suppress(QuorateError):
+            await self._members.run([b"HSET", _LABEL, *fields])
 
     async def run(self, work: Callable[[Backups], Awaitable[None]]) -> None:
         """Run `work` whenever this node is the keeper. It begins again if it returns, and elsewhere if it raises."""

@@ -1,10 +1,13 @@
 """What happens to a repository, and the mistakes that it undoes. Each function gets the drill and the leader."""
 
+import contextlib
+import itertools
 import os
 import re
 import shutil
 import signal
 import time
+from pathlib import Path
 
 import pytest
 
@@ -179,3 +182,19 @@ def rotated_key(drill, _leader):
     drill.operate("backup key --rotate")
     key_id = KeyRing(drill.key).current
     drill.until(lambda: key_id in drill.operate(f"backup list {drill.repository}"), "backup with the new key")
+
+
+def unmounted_repository(drill, _leader):
+    """The mount goes and returns. No node restarts, and each directory has a backup with the number 1."""
+    mount = Path(drill.repository)
+    away = mount.rename(mount.with_name("away"))
+    drill.wait(lambda status: "is mounted everywhere" in str(status["backup_problems"]), "report of the mount")
+    drill.wait_for_archive()
+    # The archiver may create the directory again between the two renames.
+    for attempt in itertools.count():
+        mount.rename(mount.with_name(f"local-{attempt}"))
+        with contextlib.suppress(OSError):
+            away.rename(mount)
+            break
+    drill.wait_for_archive()
+    drill.wait(lambda status: "take over" not in str(status["backup_problems"]), "end of the report")

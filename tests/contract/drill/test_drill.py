@@ -33,6 +33,7 @@ WITH_DIRECTORY = (
     *AFTER_UPGRADE,
     *WITH_ANY_STORAGE,
     backup_accidents.replaced_database,
+    backup_accidents.unmounted_repository,
     node_accidents.missing_volume,
     node_accidents.old_snapshot,
     node_accidents.flood_of_pipelines,
