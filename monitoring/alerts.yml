@@ -194,6 +194,13 @@ groups:
         annotations:
           summary: A database, bucket, user or node has 90 % of its quota.
           runbook: docs/operations/runbook.md#quoratequotanearlyused
+      - alert: QuorateConnectionsNearlyUsed
+        expr: quorate_connections_used_percent >= 90
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: The Redis or PostgreSQL port of a node has 90 % of the connections that it accepts.
+          runbook: docs/operations/runbook.md#quorateconnectionsnearlyused
       - alert: QuorateReloadFailed
         expr: quorate_config_reload_failed == 1 or quorate_tls_reload_failed == 1
         for: 10m

@@ -43,6 +43,7 @@ CASES = {
     "CertificateExpiring": ("quorate_certificate_expiry_time_seconds{}", "1200000x60", "1220000x60", {}),
     "RevocationListExpiring": ("quorate_revocation_list_expiry_time_seconds{}", "170000x60", "180000x60", {}),
     "QuotaNearlyUsed": ("quorate_quota_used_percent{}", "90x60", "89x60", {}),
+    "ConnectionsNearlyUsed": ("quorate_connections_used_percent{}", "90x60", "89x60", {}),
     "ReloadFailed": ("quorate_tls_reload_failed{}", "1x60", "1x50 0x10", {"quorate_config_reload_failed{}": "0x60"}),
     "BackupStale": ("quorate_backup_log_time_seconds{}", "0x60", "0+60x60", {"quorate_backup_time_seconds{}": "0x60"}),
     "RestoreUntested": ("quorate_restore_test_time_seconds{}", "-780000x60", "-700000x60", {}),

@@ -78,6 +78,10 @@ def status(access: Access) -> None:
         if any(info.get("protect_calls") == "unset" for info in infos):
             advice = "upgrade the programs, and set access.protect_calls = true"
             console.print(f"warning: the ports of RPC and actors are open; {advice}", highlight=False, soft_wrap=True)
+        if any(info.get("is_open") is False for info in infos):  # earlier releases do not report it
+            for node in (info["node"] for info in infos if info.get("is_open")):
+                line = f"warning: node {node} needs no password, unlike others; set `password` in its file"
+                console.print(line, highlight=False, soft_wrap=True)
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
         problems = dict.fromkeys(one for info in infos for one in info.get("backup_problems", ()))
         for line in filter(None, (newest.get("backups"), *problems)):

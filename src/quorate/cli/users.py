@@ -2,6 +2,7 @@
 
 import secrets
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -9,7 +10,7 @@ import typer
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
 from quorate.cli.output import echo
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 app = typer.Typer(no_args_is_help=True, help="List and change users and their permissions.")
 trail = typer.Typer(no_args_is_help=True, help="Check the trail of security events of a node.")
@@ -25,6 +26,18 @@ def _read_password() -> bytes:
     if not (text := text.rstrip("\r\n")):
         raise UsageError("the password is empty; type it, or send it to standard input")
     return text.encode()
+
+
+def _warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
+    """Name the nodes on which a change has no effect. They refuse even a command that would change nothing."""
+    from quorate.doors.access import DEFINED_IN_FILE
+
+    for address in access.at.split(","):
+        try:
+            access._replace(at=address).ask(b"ACL", subcommand, name.encode(), timeout=KNOCK_TIMEOUT_S)
+        except QuorateError as cause:
+            if DEFINED_IN_FILE in str(cause):
+                echo(f"warning: {address} keeps the user {name} of its own file; change [access.users] there", err=True)
 
 
 @app.command("list")
@@ -49,8 +62,16 @@ def set_user(
 ) -> None:
     """Create a user on all nodes, or add rules to one."""
     words = [rule.encode() for rule in rules or ()]
-    access.ask(b"ACL", b"SETUSER", name.encode(), *words, *([b">" + _read_password()] if new_password else []))
+    if new_password:
+        words.append(b">" + _read_password())
+    is_new = False
+    with suppress(Denied):  # the right to change users does not include the right to see them
+        is_new = access.ask(b"ACL", b"GETUSER", name.encode()) is None
+    access.ask(b"ACL", b"SETUSER", name.encode(), *words)
     echo(f"user {name} is saved")
+    if is_new and b"on" not in map(bytes.lower, words):
+        echo(f"warning: there was no user {name}; to restrict an existing one, check its name", err=True)
+    _warn_of_overrides(access, b"SETUSER", name)
 
 
 @app.command()
@@ -60,6 +81,7 @@ def delete(name: str, access: Access) -> None:
     if not access.ask(b"ACL", b"DELUSER", name.encode()):
         raise UsageError(f"there is no user {name!r}; see `quorate security users list`")
     echo(f"user {name} is deleted")
+    _warn_of_overrides(access, b"DELUSER", name)
 
 
 @app.command("hash")

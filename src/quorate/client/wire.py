@@ -30,6 +30,8 @@ def encode_request(args: Sequence[bytes]) -> bytes:
 def to_error(text: str) -> QuorateError:
     """Return the exception for the text of an error reply."""
     code, _, sentence = text.partition(" ")
+    if text == "ERR max number of clients reached":  # it has the code of Redis, but another node may have room
+        return Unreachable(sentence)
     return from_code(code, sentence or text)
 
 

@@ -137,7 +137,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backup_problems: list[str] = []
     # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
     protect_calls: str = "off"
-    # Certificates and revocation lists that expire soon, and quotas that are nearly used.
+    # Whether a client without a password may read and write all keys.
+    is_open: bool = False
+    # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.
     deadlines: list[str] = []
     # The oldest ticket that waits in the PostgreSQL of an application.
     tickets: list[str] = []

@@ -113,12 +113,15 @@ class Lifecycle:
             log.warning("the configuration was not reloaded: %s", cause)
             raise Refused(f"{cause}; nothing was changed") from cause
         self._require_running()
+        was_secured = self._server.users.is_secured
         self._server.reconfigure(new)
         pending = changed_keys(new, wanted)
         numbers |= {"config_reload_failed": 0, "config_keys_awaiting_restart": len(pending)}
         summary = f"changed {', '.join(applied) or 'nothing'}"
         if self._certificates is not None and not applied:  # the node may have noticed new files by itself
             summary += "; the current certificate files are in use"
+        if was_secured and not self._server.users.is_secured:
+            summary += "; warning: clients of this node now need no password"
         if pending:
             summary += f"; a restart is needed for {', '.join(pending)}"
         if new.log.level != old.log.level:

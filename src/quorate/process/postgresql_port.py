@@ -98,7 +98,7 @@ class PostgresqlPort:
         self._settings = _settings_of(server)
         self._is_closed = False
         self._node.on_look.append(self._follow_changes)
-        self._node.on_info.append(self._describe)
+        self._node.on_info.insert(0, self._describe)  # before the alerts, which read its counters
         self._accepting = self._node.env.background.keep(self._accept, "accept PostgreSQL clients")
 
     async def close(self) -> None:

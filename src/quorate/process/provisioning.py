@@ -200,12 +200,13 @@ def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
 
 def _write_env(directory: Path, config: Table) -> None:
     here = '"$quorate_dir"'
+    stripped = "sed 's/^[[:space:]]*//; s/[[:space:]]*$//'"  # an editor may add spaces or a carriage return
     values = {
         "AT": shlex.quote(",".join(config["redis"].values())),
         "AUTHORITY": f"{here}/ca.pem",
-        "PASSWORD": f'"$(cat {here}/password)"',
+        "PASSWORD": f'"$({stripped} {here}/password)"',
         "ADMIN_PASSWORD": f"@{here}/admin-password",
-        "TRAIL_KEY": f'"$(cat {here}/trail-key)"',
+        "TRAIL_KEY": f'"$({stripped} {here}/trail-key)"',
     }
     if (directory / "backup-key").exists():
         values["BACKUP_KEY"] = f"{here}/backup-key"

@@ -1,4 +1,4 @@
-"""The alerts on what will stop a healthy cluster at a known time or size. The rules have the same limits."""
+"""The alerts on what will stop a healthy cluster at a known time, size or restart. The rules have the same limits."""
 
 from collections.abc import Iterator, Mapping
 from math import inf
@@ -19,3 +19,7 @@ def deadline_alerts(numbers: Mapping[str, float], now_s: float) -> Iterator[tupl
         yield "QuorateRevocationListExpiring", "page", "A revocation list expires within two days, or has expired."
     if (percent := numbers.get("quota_used_percent", 0)) >= QUOTA_PERCENT:
         yield "QuorateQuotaNearlyUsed", "ticket", f"A quota is used to {percent} %; the log of this node names it."
+    if (percent := numbers.get("connections_used_percent", 0)) >= QUOTA_PERCENT:
+        yield "QuorateConnectionsNearlyUsed", "ticket", f"A port has {percent} % of the connections that it accepts."
+    if numbers.get("config_reload_failed") or numbers.get("tls_reload_failed"):
+        yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."

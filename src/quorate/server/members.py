@@ -234,8 +234,8 @@ class Members:
         for node, (peer, redis) in self._table().items():
             if peer == _REMOVED:
                 self.redis_addresses.pop(node, None)
-            elif redis:
-                self.redis_addresses.setdefault(node, redis)
+            elif redis and node not in self._config.redis:
+                self.redis_addresses[node] = redis
         self._links.set_peers(self.addresses())
 
     def reachable(self) -> list[NodeId]:

@@ -148,8 +148,6 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield "QuorateReplicaBehind", "ticket", f"Node {node} is not in sync, so it cannot take over."
     numbers = info.counters | overview.numbers
     yield from deadline_alerts(numbers, overview.time_ms / 1_000)
-    if numbers.get("config_reload_failed") or numbers.get("tls_reload_failed"):
-        yield "QuorateReloadFailed", "ticket", "This node has refused a new configuration or certificate."
     if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
         yield "QuorateSqlBlocked", "ticket", f"SQL transactions wait for one that has been open for {age_s:.0f} s."
     if (age_s := numbers.get("oldest_ticket_ms", 0) / 1_000) > 60:

@@ -92,7 +92,7 @@ class Server:
         if not config.audit:
             self.users.table = UserTable(self.node, self.users)
             self._quotas = QuotaShares(self.node, QuotaGuard(self.node, self.users).shares)
-            self.node.on_info.append(self._describe_calls)
+            self.node.on_info.append(self._describe_access)
             self.node.on_info.append(lambda info: describe_tickets(self.node, info))
         self.node.on_info.append(self._describe_deadlines)
         if config.access.trail_key:
@@ -141,15 +141,23 @@ class Server:
             count -= len(self._resp.connections)
         return count
 
-    def _describe_calls(self, info: NodeInfo) -> None:
+    def _describe_access(self, info: NodeInfo) -> None:
         config = self.node.config
+        info.is_open = not self.users.is_secured
         if config.access.protect_calls is None and info.cluster_id == "0":
             info.protect_calls = "unset" if config.tls.redis or self.users.is_secured else "off"
         else:
             info.protect_calls = "off" if config.access.protect_calls is False else "on"
 
     def _describe_deadlines(self, info: NodeInfo) -> None:
-        alerts = deadline_alerts(info.counters | self.tls_numbers, self.node.env.clock.wall_ns() / 1e9)
+        limits = self.node.config.limits
+        info.counters["connections_used_percent"] = max(
+            100 * (limits.client_count_max - self._free_client_count()) // limits.client_count_max,
+            100 * info.counters.get("postgresql_sessions", 0) // limits.postgresql_session_count_max,
+        )
+        alerts = deadline_alerts(
+            info.counters | self.tls_numbers | self.reload_numbers, self.node.env.clock.wall_ns() / 1e9
+        )
         info.deadlines = [text for _name, _severity, text in alerts]
 
     def _on_long_argument(self) -> bool:

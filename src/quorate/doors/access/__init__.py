@@ -2,4 +2,4 @@
 
 from quorate.doors.access.passwords import hash_password
 from quorate.doors.access.trail import Trail, verify_trail
-from quorate.doors.access.users import Login, Table, Users, configured_users
+from quorate.doors.access.users import DEFINED_IN_FILE, Login, Table, Users, configured_users

@@ -17,6 +17,7 @@ log = logging.getLogger("quorate.access")
 
 _Edit: TypeAlias = Callable[[dict[str, list[str]]], None]
 
+DEFINED_IN_FILE: Final = "cannot be changed here: use [access.users] in the configuration"
 _BUILT_IN: Final = {"default": "~* &* +@all -@admin +@monitor +client|unblock", "admin": "~* &* +@all"}
 _DENIAL_COUNT_MAX: Final = 128
 _CHANGE_RULE_COUNT_MAX: Final = 300
@@ -180,7 +181,7 @@ class Users:
         for name in names:
             # New nodes, witnesses and edge nodes do not have the table, so it must not be what closes `default`.
             if name in self.configured or name in _BUILT_IN:
-                raise Refused(f"The '{name}' user cannot be changed here: use [access.users] in the configuration")
+                raise Refused(f"The '{name}' user {DEFINED_IN_FILE}")
         if self.table is None:
             raise Refused("this node replicates no users: use [access.users] in the configuration")
         return self.table
