@@ -12,3 +12,5 @@ EXTENDED_MARK: Final = int.from_bytes(b"Quo3")
 MARKED_FORMATS: Final = {TYPED_MARK: 2, EXTENDED_MARK: 3}
 GUARD_PREFIX: Final = "quorate_guard_"
 """Begins the names of triggers that read and change nothing, but may refuse a write."""
+FUNCTION_PREFIX: Final = "quorate_function_"
+"""Begins the names of the views whose notes are stored functions."""

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.real, pytest.mark.soak, pytest.mark.usefixtures("patch
 
 # Name → the function, its right and its wrong text, and the topic of the scenarios that find it.
 BUGS = {
-    "a deadlock is not found": (LockTable.maybe_wait, "return False", "break", "deadlocks"),
+    "a deadlock is not found": (LockTable.maybe_wait, "self._cycle_of(locker)", "[]", "deadlocks"),
     "a changed table leaves a snapshot valid": (RecentCommits.changed_for, "request.tables", "()", "rows"),
     "unique values are not locked": (RowKeys.of_changes, "self.unique_indexes(engine, table)", "()", "unique keys"),
     "a child does not lock its parent": (RowKeys.of_changes, "with_references and", "False and", "foreign keys"),

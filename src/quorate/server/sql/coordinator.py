@@ -20,7 +20,7 @@ from quorate.kernel.errors import QuorateError
 from quorate.server.sql.activity import OpenTransaction, Waits
 from quorate.server.sql.batches import Batches
 from quorate.server.sql.heads import Heads
-from quorate.server.sql.locks import RECLAIMS, LockTable
+from quorate.server.sql.locks import RECLAIMS, LockTable, is_of_table
 from quorate.server.sql.shared_turn import SharedTurn
 from quorate.server.sql.site import Site
 from quorate.sqlcore import TAG_BYTES, messages
@@ -195,6 +195,7 @@ class Coordinator:
                 return
             if request.released:
                 self.locks.release(one, request.released)
+            one.revocable = _revocable_keys(request, one.held)
             self._advance(one)
         if one.awaited is not None:
             self.site.clock.call_after(milliseconds(request.wait_ms), partial(self._report_wait, one, reply))
@@ -245,6 +246,9 @@ class Coordinator:
                 return
             if not self._maybe_take(one, key, mode):
                 one.has_waited = True
+                return
+        for key in one.revocable:
+            if not self._maybe_take(one, key, request.keys[key]):
                 return
         if one.reply is None:  # its client was told that it waits, and either sends it again or gives up
             one.request = None
@@ -399,6 +403,13 @@ def _send(one: OpenTransaction, reply: Reply) -> None:
     send, one.reply = one.reply, None
     if send is not None:
         send(reply)
+
+
+def _revocable_keys(request: messages.LockRequest, held: messages.Keys) -> messages.Keys:
+    """A request with a snapshot may be granted in part, and one with `held_at` asks for keys that are in use."""
+    if request.snapshot or request.held_at is not None:
+        return {}
+    return {key: held.get(key, 0) for key, mode in request.keys.items() if mode >= messages.LOCK and is_of_table(key)}
 
 
 def _is_within_limits(request: messages.LockRequest) -> bool:

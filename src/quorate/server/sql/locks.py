@@ -3,7 +3,12 @@
 A transaction waits for at most one key. As in PostgreSQL, a request for a row waits only for the holders of that row.
 Other keys are granted in order, because their sharers never pause, and would starve a transaction that needs one alone.
 
-A cycle of waits can close only when a transaction begins to wait, so that request is the one that fails.
+A cycle of waits can close only when a transaction begins to wait, so that request is the one that fails. Two kinds
+of cycles fail none. Both arise while a migration waits for the writers of a table:
+
+- A writer waits only because it is queued behind the migration. It goes first (a "soft" deadlock in PostgreSQL).
+- The migration has got one key of the table and waits for another, whose holder now needs the first. In PostgreSQL they
+  are one lock. The migration gives that key back, and takes it again at the end of its request.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -25,6 +30,8 @@ class Locker:
 
     held: messages.Keys = field(default_factory=dict)
     awaited: tuple[str, int] | None = None
+    # The keys of tables that its latest request wants alone, with the modes that it had before.
+    revocable: messages.Keys = field(default_factory=dict)
     # Whether it may pass a closed table.
     is_admitted: bool = False
 
@@ -35,6 +42,11 @@ L = TypeVar("L", bound=Locker)
 def excludes(held: int, wanted: int) -> bool:
     """Return whether the holder of one mode makes a request for another one wait."""
     return held == messages.WRITE if wanted == messages.PASS else max(held, wanted) >= messages.LOCK
+
+
+def is_of_table(key: str) -> bool:
+    """Return whether a key concerns a whole table."""
+    return "\0" not in key and not key.startswith("\2")
 
 
 class LockTable(Generic[L]):
@@ -107,18 +119,52 @@ class LockTable(Generic[L]):
         return True
 
     def maybe_wait(self, locker: L, key: str, mode: int) -> bool:
-        """Queue a request that is blocked, unless that would be a deadlock."""
+        """Queue a request that is blocked, unless that would be a deadlock. It may be granted before this returns."""
         assert locker.awaited is None, "a transaction waits for one key"
-        seen, reached = set(), list(self.blockers(locker, key, mode))
-        while reached:
-            if (other := reached.pop()) is locker:
-                return False
-            if other.awaited is not None and other not in seen:
-                seen.add(other)
-                reached += self.blockers(other, *other.awaited)
         locker.awaited = (key, mode)
         self.queues.setdefault(key, {})[locker] = mode
+        while cycle := self._cycle_of(locker):
+            if not self._maybe_dissolve(cycle):
+                self._dequeue(locker, key)
+                return False
         return True
+
+    def _cycle_of(self, locker: L) -> list[L]:
+        """Return the transactions through which one waits for itself, if there are any."""
+        waiter_for: dict[L, L] = {}
+        reached = [locker]
+        while reached:
+            one = reached.pop()
+            for other in self.blockers(one, *one.awaited) if one.awaited else ():
+                if other is locker:
+                    cycle = [one]
+                    while cycle[-1] is not locker:
+                        cycle.append(waiter_for[cycle[-1]])
+                    return cycle
+                if other not in waiter_for:
+                    waiter_for[other] = one
+                    reached.append(other)
+        return []
+
+    def _maybe_dissolve(self, cycle: list[L]) -> bool:
+        """End one wait for a table in a cycle, without taking a key that a client knows it has."""
+        for waiter in cycle:
+            assert waiter.awaited is not None, "it is in a cycle"
+            key, mode = waiter.awaited
+            if not is_of_table(key):
+                continue
+            holders = self.holders.get(key, {})
+            rival = next((one for one, held in holders.items() if one is not waiter and excludes(held, mode)), None)
+            if rival is None:
+                self._dequeue(waiter, key)
+                if mode != messages.PASS:
+                    waiter.held[key] = self.holders.setdefault(key, {})[waiter] = mode
+                self._on_granted(waiter)
+                return True
+            if rival in cycle and rival.revocable.get(key, holders[rival]) < holders[rival]:
+                self.release(rival, {key: rival.revocable[key]})
+                return True
+        return False
 
     def stop_waiting(self, locker: L) -> None:
         """Withdraw the request that a transaction waits for, if any."""

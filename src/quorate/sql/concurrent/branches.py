@@ -10,6 +10,7 @@ If its locks were lost, it finds a commit without a log or a row of its own tabl
 """
 
 import contextlib
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -54,12 +55,12 @@ _ON_ROWS: Final = (apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE)
 
 
 def table_keys(
-    engine: apsw.Connection, origin: Schema, text: str, parameters: Any, *, with_reads: bool
+    engine: apsw.Connection, origin: Schema, text: str, parameters: Any, *, with_reads: bool, with_sources: bool = True
 ) -> messages.Keys:
     """Compile a statement, and return what a branch has to lock for it."""
     keys, actions = list[str](), list(_actions(engine, text, parameters))
     filled = (name for action, name, _ in actions if action in (apsw.SQLITE_INSERT, apsw.SQLITE_CREATE_TABLE))
-    if any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled):
+    if with_sources and any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled):
         # It may be rebuilding a table. What others wrote between this copy and DROP TABLE would be lost.
         for name in filter(None, map(origin.stored_table, _sources(engine, text, parameters))):
             keys += [name, name + messages.REFERENCES]
@@ -128,6 +129,8 @@ class Branch:
         self.owned: dict[str, int] = {}
         # The tables that have got a unique index without a lock. Their writers have to end before the commit.
         self.indexed: list[str] = []
+        # Whether a table that it fills now could replace its source before the commit.
+        self.may_rebuild = True
         self._space, self._locks = space, locks
         self._pages, self._run = space.session.store.pages, space.session.runner.run
         self._staged: StagedPages | None = None
@@ -140,6 +143,18 @@ class Branch:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
         self.owned = dict.fromkeys(keys, self.applied) | self.owned
+
+    def release_tables(self, trail_count: int) -> None:
+        """Give up the tables that it has locked since a savepoint, after a rollback to that.
+
+        A key that it has first shared since then stays. It is the group of parents that earlier rows need.
+        """
+        held = self._locks.held
+        counts = Counter(key for key, _ in self._locks.trail[trail_count:])
+        freed = {key for key in self.owned if counts[key] == 1 and key != messages.DATABASE}
+        if freed:
+            self.owned = {key: since for key, since in self.owned.items() if key not in freed}
+            self._locks.release(trail_count, {key: held[key] for key in counts if key not in freed})
 
     def tables_read_by(self, text: str, parameters: Any) -> list[str]:
         """Return the tables of a query that other transactions know too."""

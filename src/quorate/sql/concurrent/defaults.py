@@ -1,7 +1,7 @@
-"""Finds a write that has used a default which another transaction has replaced since the snapshot.
+"""Finds a write that may have used a default or a function which another transaction has replaced since the snapshot.
 
 PostgreSQL reads the current definition at every level. Here a snapshot includes the schema, so such a write fails, and
-gets the new default when its transaction runs again.
+gets the new one when its transaction runs again.
 """
 
 from typing import Any, TypeAlias
@@ -12,7 +12,7 @@ from quorate.sql.concurrent.row_keys import as_stored
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import ColumnFacts, Tokens, folded, pragma_rows
+from quorate.sqlcore import ColumnFacts, Tokens, folded, formats, pragma_rows
 
 Defaults: TypeAlias = dict[tuple[str, int], str]
 """Expressions, by table and place of the column."""
@@ -23,6 +23,11 @@ def defaults_of(engine: apsw.Connection, changes: RowLog) -> Defaults:
     return {
         (name, row[0]): row[4] or "NULL" for name in changes.tables for row in pragma_rows(engine, "table_xinfo", name)
     }
+
+
+def functions_of(space: Workspace) -> set[str]:
+    """Return the definitions of the stored functions in the shown version."""
+    return {one.sql for name, one in space.planner.schema.entries.items() if name.startswith(formats.FUNCTION_PREFIX)}
 
 
 def check_defaults(space: Workspace, old: Defaults, text: str, changes: RowLog) -> None:

@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import math
 from functools import lru_cache
-from itertools import takewhile
+from itertools import islice, takewhile
 from typing import Final
+
+from msgspec.structs import replace
 
 from quorate.client import WrongSettings, fork_count
 from quorate.client.transaction import current_work
@@ -233,7 +235,7 @@ class LockHolder(Attendee):
         presence, runner, deadline = self._presence, self._session.runner, 0
         line = self._line = self._line or presence.lines.take()
         last = messages.encode(messages.End(self.id, self.number))
-        args = [b"QUORATE.SQL", presence.turn, messages.encode(request), last]
+        args = [b"QUORATE.SQL", presence.turn, messages.encode(self._with_advisory_keys(request)), last]
         if self.attached and request.written and request.written.rows:
             args.append(self.attached)
         while True:
@@ -253,6 +255,25 @@ class LockHolder(Attendee):
                 if presence.pages.db.is_closed or presence.now() >= deadline:
                     raise Unreachable(f"the cluster did not answer in time: {cause}") from cause
             runner.run(asyncio.sleep(RETRY_S))
+
+    def _with_advisory_keys(self, request: messages.LockRequest) -> messages.LockRequest:
+        """Add them to a request that may wait. They are not in `held`, and end with the transaction."""
+        own = self._session.advisory_keys
+        if not (own and request.keys) or request.patience >= messages.Patience.NOWAIT:
+            return request
+        first = islice(own.copy().items(), max(messages.KEY_COUNT_MAX - len(request.keys), 0))
+        return replace(request, keys=dict(first) | request.keys)
+
+    async def is_awaited_by(self, key: str) -> bool:
+        """Return whether the holder of a key waits for this transaction, whose own thread must be waiting for this."""
+        verdicts = []
+        for keys in ({key: messages.PASS}, {}):  # the second request withdraws the first
+            self.number += 1
+            request = messages.LockRequest(self.id, self.number, self._registration, keys=keys, wait_ms=0)
+            request.statement = _shown(self.statement[:_SHOWN_LENGTH])
+            with contextlib.suppress(QuorateError):
+                verdicts.append(messages.LOCK_ANSWERS.decode(await self._presence.ask(request)).verdict)
+        return _Verdict.DEADLOCK in verdicts
 
     def _reclaim(self) -> None:
         """Take all locks again. Whether their rows have changed meanwhile is found by the next replay."""

@@ -58,12 +58,12 @@ class TemporaryTables:
     def keep_image(self, number: int) -> None:
         """Note the present state as that of a savepoint, unless it has an image."""
         if number not in self._images:
-            self._images[number] = self._engine.serialize("temp") or b""
+            self._images[number] = self._read()
 
     def roll_back_engine(self, savepoint_count: int) -> None:
         """Roll SQLite back, except for these tables."""
         assert self.has_changes, "otherwise ROLLBACK is enough"
-        present = self._engine.serialize("temp") or b""
+        present = self._read()
         try:
             for number in reversed(range(savepoint_count)):
                 self._engine.execute(f"ROLLBACK TO q{number}")
@@ -86,6 +86,12 @@ class TemporaryTables:
     def forget_from(self, number: int) -> None:
         """Drop the images of a savepoint and of the later ones."""
         self._images = {at: image for at, image in self._images.items() if at < number}
+
+    def _read(self) -> bytes:
+        # To serialize a database without pages, SQLite would commit a write to all databases of the connection.
+        if not self._engine.pragma("page_count", schema="temp"):
+            return b""
+        return self._engine.serialize("temp") or b""
 
     def _write(self, image: bytes) -> None:
         assert not self._engine.in_transaction, "SQLite replaces a database only between transactions"

@@ -340,7 +340,9 @@ class RowTransaction:
             if self.branch is None:
                 return False
         space.finish_queries()
-        self.branch.lock(table_keys(space.engine, self.branch.schema, text, parameters, with_reads=with_reads))
+        branch = self.branch
+        keys = table_keys(space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=branch.may_rebuild)
+        branch.lock(keys)
         return True
 
     def take_turn(self) -> None:
@@ -481,6 +483,7 @@ class RowTransaction:
             self.find_orphans_of_log()
         if self.branch is not None:
             self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
+            self.branch.release_tables(savepoint.trail_count)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
 

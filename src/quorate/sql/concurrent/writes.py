@@ -17,7 +17,7 @@ from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent import following
 from quorate.sql.concurrent.busy_rows import BusyRows
-from quorate.sql.concurrent.defaults import check_defaults, defaults_of
+from quorate.sql.concurrent.defaults import check_defaults, defaults_of, functions_of
 from quorate.sql.concurrent.holder import describe_wait
 from quorate.sql.concurrent.key_uses import KeyParts, KeyUse, as_groups
 from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, is_large, lock_newcomers, maybe_carry_over
@@ -508,6 +508,7 @@ class LockingStatement:
         if last is not None and not has_changed_keys and last.covers(space, run, head):
             return
         defaults = defaults_of(space.engine, run.changes) if head.schema != snapshot.schema else {}
+        functions = functions_of(space) if defaults else set()
         length, reached = len(space.log), list[int]()
         try:
             if run.error is None:
@@ -516,6 +517,8 @@ class LockingStatement:
             if run.error is not None and not run.is_repeated(run.outcome):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and defaults:
+                if not functions <= functions_of(space):
+                    raise not_serializable("another transaction has replaced a function")
                 current = defaults_of(space.engine, run.changes)
                 self._tx.old_defaults |= {column: old for column, old in defaults.items() if old != current[column]}
             if run.error is None and space.has_foreign_keys:

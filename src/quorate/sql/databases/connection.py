@@ -108,7 +108,11 @@ class Database(Connection):
     def _abort(self) -> None:
         """Fail the open transaction, if there is one."""
         driver = self._typed.driver
-        if self._refusal is None and self.in_transaction and not (self._is_aborted or driver.is_running):
+        if self._refusal is not None or not self.in_transaction or driver.is_running:
+            return
+        if self._is_aborted:  # as after a deadlock, for which the driver has released only the rows
+            self._typed.release_undone_locks()
+        else:
             self._mark_aborted(driver)
 
     def _mark_aborted(self, driver: Driver) -> None:

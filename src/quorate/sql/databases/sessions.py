@@ -46,6 +46,8 @@ class Session:
         # The ticket of the current transaction, while the version that it began on is not known to be committed.
         self.unconfirmed: Ticket | None = None
         self.attendance = Attendance(store.presence, runner.call_soon)
+        # See `messages.ADVISORY`.
+        self.advisory_keys: messages.Keys = {}
         self._borrowed: Ticket | None = None
         self._conflicts = ConnectionConflicts()
         self._now = store.pages.db.executor.env.clock.now

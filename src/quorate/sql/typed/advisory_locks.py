@@ -2,6 +2,9 @@
 
 A key has a lock for its exclusive holder, and a semaphore for those that share it. Each side takes its own and then
 looks at the other, so of two that come together at least one sees the other. Commits require all that are held.
+
+The coordinator of row locks finds a deadlock between the two kinds. A transaction that may wait there also takes a key
+for each of its advisory locks. One that has rows, and waits here, regularly asks whether it could wait for that key.
 """
 
 import asyncio
@@ -14,14 +17,17 @@ from quorate.client import Database, Held, Lock, Transaction, fork_count, set_en
 from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, LockCycle, QuorateError
+from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.databases.errors import deadlock, lock_timeout, to_sqlite
 from quorate.sql.databases.sessions import Session
+from quorate.sqlcore import messages
 
 LEASE_S: Final = 10.0
 """How long the advisory locks of a dead process stay."""
 _SHARER_COUNT_MAX: Final = 1_000
 _LOOK_S: Final = 0.05
+_DEADLOCK_LOOK_NS: Final = SECOND
 
 
 class AdvisoryKey(NamedTuple):
@@ -83,6 +89,7 @@ class AdvisoryLocks:
     def __bool__(self) -> bool:
         if self._fork_count != fork_count():  # they belong to the parent
             self._fork_count, self._held, self._counts, self._of_transaction = fork_count(), {}, Counter(), {}
+            self._session.advisory_keys.clear()
         return bool(self._held)
 
     def check_invariants(self) -> None:
@@ -110,6 +117,7 @@ class AdvisoryLocks:
         self,
         key: AdvisoryKey,
         clock: StatementClock,
+        rows: LockHolder | None,
         *,
         waits: bool,
         is_for_transaction: bool,
@@ -118,7 +126,7 @@ class AdvisoryLocks:
         """Return whether a key was got."""
         if not self or key not in self._held:
             try:
-                self._session.runner.run(self._take_in_time(key, clock, waits=waits))
+                self._session.runner.run(self._take_in_time(key, clock, rows, waits=waits))
             except LockCycle:
                 raise deadlock(f"the holder of the advisory lock {_text(key)}") from None
             except Conflict:
@@ -128,9 +136,10 @@ class AdvisoryLocks:
         self._counts[key] += not is_for_transaction
         return True
 
-    async def _take_in_time(self, key: AdvisoryKey, clock: StatementClock, *, waits: bool) -> None:
+    async def _take_in_time(self, key: AdvisoryKey, clock: StatementClock, rows: LockHolder | None, *, waits: bool) -> None:
         task, began = asyncio.create_task(self._take(key, waits=waits), name="take an advisory lock"), clock.now()
         timeout_s, what = self._session.timeout_s if waits else math.inf, f"the advisory lock {_text(key)}"
+        looked_ns = began
         try:
             while not (await asyncio.wait([task], timeout=_LOOK_S))[0]:
                 clock.note_wait(int(_LOOK_S * SECOND))
@@ -138,28 +147,40 @@ class AdvisoryLocks:
                 clock.check(f"; it waited for {what}")
                 if clock.now() - began > max(timeout_s, 1) * SECOND:
                     raise lock_timeout(f"waited {timeout_s:g} s (timeout) for {what}")
+                if waits and rows is not None and rows.held and clock.now() - looked_ns > _DEADLOCK_LOOK_NS:
+                    if await self._is_in_deadlock(key, rows) and not task.done():
+                        raise deadlock(f"the holder of {what}")
+                    looked_ns = clock.now()
             task.result()
         finally:
             task.cancel()
+
+    async def _is_in_deadlock(self, key: AdvisoryKey, rows: LockHolder) -> bool:
+        with contextlib.suppress(QuorateError):
+            for rival in dict.fromkeys([key._replace(is_shared=False), key._replace(is_shared=not key.is_shared)]):
+                for holder in await self._other_holders(rival):
+                    if await rows.is_awaited_by(_key_of(holder)) and holder in await self._other_holders(rival):
+                        return True
+        return False
 
     def _new_lock(self, key: AdvisoryKey, *, waits: bool = True) -> _FencedLock:
         pages = self._session.store.pages
         name = pages.layout.prefix + f"advisory:{pages.keys.name}:{_text(key)}{':shared' * key.is_shared}".encode()
         return _FencedLock(pages.db, name, _SHARER_COUNT_MAX if key.is_shared else 1, waits=waits or key.is_shared)
 
-    async def _has_other_holder(self, key: AdvisoryKey) -> bool:
+    async def _other_holders(self, key: AdvisoryKey) -> list[bytes]:
         own = self._held[key][0]._holder if key in self._held else None
         holders = await self._session.store.pages.db.executor.read(
             [b"QUORATE.HOLDERS", self._new_lock(key)._name], "linearizable"
         )
-        return any(holder != own for holder, *_ in holders)
+        return [holder for holder, *_ in holders if holder != own]
 
     async def _take(self, key: AdvisoryKey, *, waits: bool) -> None:
         set_enclosing_blocks(tuple(lock for one, (lock, _) in self._held.items() if not one.is_shared))
         opposite = key._replace(is_shared=not key.is_shared)
         held = await (lock := self._new_lock(key, waits=waits)).acquire()
         try:
-            while await self._has_other_holder(opposite):
+            while await self._other_holders(opposite):
                 if not waits:
                     await lock.release()
                     raise Conflict("another connection holds the key")
@@ -173,6 +194,12 @@ class AdvisoryLocks:
             lock._release_later()
             raise
         self._held[key] = (lock, held)
+        self._session.advisory_keys[_key_of(lock._holder)] = messages.WRITE
+
+    def _forget(self, key: AdvisoryKey) -> _FencedLock:
+        lock, _ = self._held.pop(key)
+        self._session.advisory_keys.pop(_key_of(lock._holder), None)
+        return lock
 
     def unlock(self, key: AdvisoryKey | None) -> bool:
         """Give up a key of the connection once, or all of them. Return whether it had that key."""
@@ -196,7 +223,7 @@ class AdvisoryLocks:
 
     def _release_unwanted(self) -> None:
         for key in [one for one in self._held if not self._counts[one] and one not in self._of_transaction]:
-            lock, _ = self._held.pop(key)
+            lock = self._forget(key)
             del self._counts[key]
             if not self._session.store.pages.db.is_closed:
                 self._session.runner.run(lock.release())
@@ -206,7 +233,11 @@ class AdvisoryLocks:
         self._counts, self._of_transaction = self._counts if keeps_own else Counter(), {}
         for key in [one for one in self._held if not self._counts[one]] if self else ():
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._session.runner.call_soon(self._held.pop(key)[0]._release_later)
+                self._session.runner.call_soon(self._forget(key)._release_later)
+
+
+def _key_of(holder: bytes) -> str:
+    return messages.ADVISORY + holder.hex()
 
 
 def _text(key: AdvisoryKey) -> str:

@@ -49,8 +49,8 @@ _NO_RUN: Final = object()
 _CallKey = tuple[str, tuple[Any, ...]]
 
 
-class NeedsTurnError(Exception):
-    """A statement sets the sequence of generated ids, for which its transaction needs the whole database."""
+class NeedsTableError(Exception):
+    """A statement sets the sequence of generated ids, for which it needs the table that is the argument."""
 
 
 def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
@@ -176,7 +176,7 @@ class ConnectionFunctions:
 
     @contextmanager
     def repeating(self) -> Iterator[None]:
-        """Give the next statement the results of the one that raised NeedsTurnError, because it is that one again.
+        """Give the next statement the results of the one that raised NeedsTableError, because it is that one again.
 
         The locks of a transaction are taken again. They may have ended, and to take one twice changes nothing.
         """
@@ -284,7 +284,7 @@ class ConnectionFunctions:
             return self.locks.unlock(key) if numbers else self.locks.unlock(None) or ""
         savepoints = tuple(driver.tx.savepoints) if driver.tx else ()
         is_got = self.locks.take(
-            key, driver.clock, waits="try" not in name, is_for_transaction="xact" in name, savepoints=savepoints
+            key, driver.clock, driver.tx.holder if driver.tx else None, waits="try" not in name, is_for_transaction="xact" in name, savepoints=savepoints
         )
         return is_got if "try" in name else ""
 
@@ -344,9 +344,9 @@ class ConnectionFunctions:
         if driver is not None and not self._has_ids_alone(driver, table):
             driver.space.cached_ids.forget(table)
             # A transaction that has the whole table generates ids from its snapshot.
-            needs_turn = position or (driver.tx is not None and driver.tx.locks.held.get(table) == messages.WRITE)
-            if needs_turn or (number := self._apart.next_id(driver.tx, table)) is None:
-                raise NeedsTurnError
+            needs_table = position or (driver.tx is not None and driver.tx.locks.held.get(table) == messages.WRITE)
+            if needs_table or (number := self._apart.next_id(driver.tx, table)) is None:
+                raise NeedsTableError(table)
             return number
         value, is_called = position or (lowest_new_id(self._engine, Schema(self._engine).table(self._engine, table)), 1)
         if not position:

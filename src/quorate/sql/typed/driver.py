@@ -30,7 +30,7 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.rows import spooled
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
-from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTurnError, table_of_ids
+from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTableError, table_of_ids
 from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
@@ -57,6 +57,7 @@ from quorate.sql.typed.transaction_commands import (
     run_command,
 )
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
+from quorate.sqlcore import messages
 from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
@@ -335,7 +336,7 @@ class TypedDriver:
                 count += max(self._run_compiled(parsed, list(alike)).changed_count, 0)
         return count
 
-    def _run_compiled(self, parsed: Parsed, items: list[_Bound]) -> Outcome:
+    def _run_compiled(self, parsed: Parsed, items: list[_Bound], *, has_locked_ids: bool = False) -> Outcome:
         space, is_doubtful, outer = self._space, self.driver.is_running, self._space.expected_schema
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
@@ -380,17 +381,25 @@ class TypedDriver:
                 if not prepared.has_lists:
                     raise
                 parsed = parsed._replace(allows_lists=False)
-            except NeedsTurnError:
+            except NeedsTableError as needed:
                 if self.driver.is_running:  # the statement that has called the function begins again
                     raise
                 with self._repeating(), self._as_one():
-                    self.driver.guarded(parsed.text, partial(self.driver.expect_pages, is_write=True))
-                    outcome = self._run_compiled(parsed, items)
+                    self.driver.guarded(parsed.text, partial(self._lock_ids, needed.args[0], of_all=has_locked_ids))
+                    outcome = self._run_compiled(parsed, items, has_locked_ids=True)
                     return outcome._replace(rows=list(outcome.rows))
             finally:
                 space.expected_schema = outer
                 if prepared.ids:
                     self._last_values.note_ids(prepared.ids, space.engine.last_insert_rowid() if count > 0 else None)
+
+    def _lock_ids(self, table: str, *, of_all: bool) -> None:
+        """A statement that sets the ids of a second table locks the database, because it would run again for each."""
+        assert self.driver.tx is not None, "the caller has begun one"
+        if of_all:
+            self.driver.expect_pages(is_write=True)
+        else:
+            self.driver.tx.lock_for_definition({table: messages.WRITE})
 
     def _run_prepared(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
         statement, given = prepared.statement, [[values[number] for number in prepared.order] for values in items]

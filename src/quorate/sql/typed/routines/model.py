@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, Part
-from quorate.sql.typed.schema.texts import INTERNAL, note_after
+from quorate.sql.typed.schema.texts import note_after
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, folded, formats
 
-FUNCTION_PREFIX: Final = f"{INTERNAL}function_"
+FUNCTION_PREFIX: Final = formats.FUNCTION_PREFIX
 DEFAULT_COST: Final = 100
 ROW_EVENTS: Final = ("insert", "update", "delete")
 SEARCH_TRIGGER: Final = "tsvector_update_trigger"

@@ -97,7 +97,9 @@ def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iter
     else:
         values = _new_values(change.assignments, table, scope)
         tables = f"{origin}, {target}" if origin else f" FROM {target}"
-        strength = "UPDATE" if change.verb == "delete" else "NO KEY UPDATE"
+        # To wait for the inserter of a child with the weaker lock would be a deadlock if that updates the row.
+        referenced = {folded(name) for _, key in catalog.referrers(table.name) for name in key.parent_columns}
+        strength = "UPDATE" if change.verb == "delete" or referenced & values.keys() else "NO KEY UPDATE"
         query = f"{_selected(alias, [*values.values(), *carried])}{tables} WHERE {' AND '.join(conditions) or 1}"
         plan = plan._replace(source=f"{prefix}{query} FOR {strength} OF {quoted(alias)}", assigned=tuple(values))
         plan = plan._replace(width=1 + len(table.columns) + len(values) + len(carried))

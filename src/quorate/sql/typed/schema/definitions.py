@@ -106,7 +106,10 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
         named.alter_type(editor, parser)
         return
     may_lack, _, name = parser.take("if exists"), parser.take("only"), parser.table_name()
-    _lock_owners(editor, [name])
+    if parser.has("validate constraint") and "," not in parser.words and editor.schema_of(name) == "main":
+        editor.lock()  # writers obey the constraint already, so they can go on
+    else:
+        _lock_owners(editor, [name])
     if kind == "index" and (owners := [table for table, _ in editor.catalog.constraints_named(name)]):
         editor.lock(owners[0])
         Alteration(editor, owners[0]).relabel(name, name=parser.expect("rename to") and parser.name())

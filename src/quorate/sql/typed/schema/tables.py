@@ -62,7 +62,8 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
             table = replace(table, columns=columns_for(editor, query, table.columns))
         add_table(editor, table, parser.constraints, "TEMP " if is_temporary else "")
         if query:
-            insert_rows(editor, editor.find(name), query)
+            # Without a savepoint, this definition is its whole transaction.
+            insert_rows(editor, editor.find(name), query, may_rebuild=bool(editor.tx.savepoints))
 
 
 def columns_for(editor: Editor, query: str, named: tuple[ColumnDefinition, ...]) -> tuple[ColumnDefinition, ...]:
@@ -102,12 +103,18 @@ def add_table(editor: Editor, table: TableDefinition, constraints: list[Constrai
         identities.restart(editor, table, key)
 
 
-def insert_rows(editor: Editor, table: TableDefinition, query: str) -> None:
-    """Fill a table whose columns have the types of a query."""
+def insert_rows(editor: Editor, table: TableDefinition, query: str, *, may_rebuild: bool = False) -> None:
+    """Fill a table whose columns have the types of a query. See `Branch.may_rebuild`."""
     forms = map(typed_column, table.columns)
     values = ", ".join((one.form.write if one.form else "{0}").format(quoted(one.name)) for one in forms)
     rows = f"WITH quorate_rows {listed(one.name for one in table.columns)} AS ({running_text(editor, query)})"
-    editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
+    if (branch := editor.tx.branch) is not None:
+        branch.may_rebuild = may_rebuild
+    try:
+        editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
+    finally:
+        if branch is not None:
+            branch.may_rebuild = True
     editor.site.selected_count = editor.site.driver.space.engine.changes()
 
 
