@@ -141,3 +141,16 @@ def test_a_triggered_change_of_a_key_waits_without_its_row(site, typed):
     waiting = queued(site, other, "UPDATE shops SET id = 9 WHERE id = 1 RETURNING n", 1)
     one.execute(f"{ADD}; COMMIT")
     assert waiting.result().fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize("text", ["ALTER TABLE shops ADD m int", "LOCK shops IN EXCLUSIVE MODE"])
+def test_a_waiting_migration_does_not_fail_the_inserter_of_a_child(site, typed, text):
+    one, migration, impatient = typed
+    one.execute("BEGIN; INSERT INTO sales (shop) VALUES (1)")
+    migration.execute("BEGIN")
+    waiting = queued(site, migration, text, 1)
+    one.execute(f"{ADD}; COMMIT")
+    waiting.result()
+    site.coordinator.check_invariants()
+    with pytest.raises(LockTimeout):
+        impatient.execute(ADD)

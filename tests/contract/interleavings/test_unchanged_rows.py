@@ -5,7 +5,7 @@ import random
 import pytest
 
 from tests.contract.interleavings import unchanged_rows
-from tests.contract.interleavings.scenarios import READ_COMMITTED, filled, generate, written
+from tests.contract.interleavings.scenarios import READ_COMMITTED, REPEATABLE_READ, filled, generate, written
 from tests.contract.interleavings.test_interleavings import kinds_of
 from tests.searches import search
 
@@ -41,3 +41,21 @@ def test_random_interleavings_differ_only_as_documented(postgres, dialect, first
     scenarios = [generate(seed, unchanged_rows.TOPICS) for seed in range(first, first + 60)]
     found = kinds_of(scenarios, postgres, dialect=dialect)
     assert found.count([]) >= 0.75 * len(found), "documented differences are rare"
+
+
+def test_a_lock_on_a_snapshot_fails_for_the_same_later_commits(postgres, dialect):
+    writes = ["DELETE FROM {}", "UPDATE {} SET id = 9", "UPDATE {} SET code = 9", "UPDATE {} SET v = 9"]
+    scenarios = [
+        written(
+            REPEATABLE_READ,
+            table,
+            f"A SELECT count(*) FROM {table}",
+            f"B {write.format(table)} WHERE id = 1",
+            "B COMMIT",
+            f"A SELECT id FROM {table} WHERE id = 1 FOR {strength}",
+        )
+        for table in ("users", "parents")
+        for write in writes
+        for strength in ("KEY SHARE", "SHARE")
+    ]
+    assert not any(kinds_of(scenarios, postgres, dialect=dialect))

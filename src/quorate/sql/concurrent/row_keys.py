@@ -89,7 +89,8 @@ class RowKeys:
         self._watched[table.name] = itemgetter(*(one.place for one in columns)) if columns else len
         return self._watched[table.name]
 
-    def _keeps_keys(self, engine: apsw.Connection, table: TableFacts, old: Values, new: Values | None) -> bool:
+    def keeps_keys(self, engine: apsw.Connection, table: TableFacts, old: Values, new: Values | None) -> bool:
+        """Return whether a row remains, with the same values in `key_columns`."""
         columns = self.key_columns(engine, table)
         return new is not None and picked(columns, old) == picked(columns, new)
 
@@ -160,7 +161,7 @@ class RowKeys:
                 new is None or identity_of(table, change.old_rowid, old) != identity_of(table, change.new_rowid, new)
             ):
                 now[table.name + messages.REMOVALS] = messages.SHARE
-            if table.referrers and old is not None and not self._keeps_keys(engine, table, old, new):
+            if table.referrers and old is not None and not self.keeps_keys(engine, table, old, new):
                 removal = RowChange(table.name, change.old_rowid, old, 0, None)
                 add_referenced(now, removed_parents(table, removal), messages.WRITE)
             if new is not None and (old is None or table.primary_key or change.new_rowid != change.old_rowid):

@@ -61,6 +61,8 @@ class StatementRun:
         self.guards: dict[messages.Patience, KeyParts] = {}
         # The keys of the rows that an upsert has found, by the positions of their locks among the changes.
         self.conflicts = SpooledList(_CONFLICTS)
+        # The rows of FOR KEY SHARE, if there are any.
+        self.key_shared: RowLog | None = None
         self._space, self._items = space, items
         self._steps = steps
         self._has_run = False
@@ -96,6 +98,7 @@ class StatementRun:
         if self._has_run:
             self.changes = RowLog()
             self.conflicts.cut(0)
+            self.key_shared = None
         self._has_run = True
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         checks_keys = self._steps is None or not self._steps.postpones_keys
@@ -288,8 +291,11 @@ class StatementRun:
                     self._locked.clear()
                 self._locked[number, identity] = None
                 self.guards.setdefault(self.plan.targets[number].patience, KeyParts()).add(keys)
-                if self.plan.targets[number].row_mode:  # otherwise others may change the row, except for its keys
+                if self.plan.targets[number].row_mode:
                     self.changes.add(entry)
+                else:  # others may change the row, except for its keys
+                    self.key_shared = self.key_shared or RowLog()
+                    self.key_shared.add(entry)
         return True
 
     def is_free(self, number: int, identity: Values) -> bool:

@@ -341,7 +341,9 @@ class RowTransaction:
                 return False
         space.finish_queries()
         branch = self.branch
-        keys = table_keys(space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=branch.may_rebuild)
+        keys = table_keys(
+            space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=branch.may_rebuild
+        )
         branch.lock(keys)
         return True
 

@@ -6,7 +6,7 @@ from quorate.sql.concurrent import following
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import Head, has_orphan, removed_parents
+from quorate.sqlcore import Head, has_orphan, identity_of, read_row, removed_parents
 
 
 class Visit(NamedTuple):
@@ -40,3 +40,15 @@ def check_actions(space: Workspace, run: StatementRun) -> None:
             has_action = key.acts_on_delete if change.new is None else key.acts_on_update
             if has_action and has_orphan(space.engine, table, key, values):
                 raise not_serializable(f"another transaction has added a dependent row to {key.child}")
+
+
+def check_shared_keys(space: Workspace, run: StatementRun) -> None:
+    """Raise SerializationFailure if the shown version lacks the keys of a row that FOR KEY SHARE has found."""
+    engine = space.engine
+    schema = space.planner.schema
+    for one in run.key_shared or ():
+        assert one.old is not None, "the run has read it"
+        table = schema.table(engine, one.table)
+        current = read_row(engine.cursor(), table, identity_of(table, one.old_rowid, one.old))
+        if len(one.old) != len(table.columns) or not space.planner.keys.keeps_keys(engine, table, one.old, current):
+            raise not_serializable(f"another transaction has changed a row of {one.table}")

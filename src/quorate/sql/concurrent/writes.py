@@ -31,7 +31,7 @@ from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.concurrent.visits import Visit, check_actions
+from quorate.sql.concurrent.visits import Visit, check_actions, check_shared_keys
 from quorate.sql.concurrent.workspace import is_about_foreign_key
 from quorate.sql.databases.errors import lock_timeout, not_serializable
 from quorate.sql.dbapi.parameters import kept
@@ -513,7 +513,9 @@ class LockingStatement:
         try:
             if run.error is None:
                 space.log.extend(run.changes)
-            space.show(head, [(length, partial(reached.append, length))])
+            space.show(
+                head, [(length, partial(check_shared_keys, space, run)), (length, partial(reached.append, length))]
+            )
             if run.error is not None and not run.is_repeated(run.outcome):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and defaults:

@@ -136,7 +136,9 @@ class AdvisoryLocks:
         self._counts[key] += not is_for_transaction
         return True
 
-    async def _take_in_time(self, key: AdvisoryKey, clock: StatementClock, rows: LockHolder | None, *, waits: bool) -> None:
+    async def _take_in_time(
+        self, key: AdvisoryKey, clock: StatementClock, rows: LockHolder | None, *, waits: bool
+    ) -> None:
         task, began = asyncio.create_task(self._take(key, waits=waits), name="take an advisory lock"), clock.now()
         timeout_s, what = self._session.timeout_s if waits else math.inf, f"the advisory lock {_text(key)}"
         looked_ns = began

@@ -284,7 +284,12 @@ class ConnectionFunctions:
             return self.locks.unlock(key) if numbers else self.locks.unlock(None) or ""
         savepoints = tuple(driver.tx.savepoints) if driver.tx else ()
         is_got = self.locks.take(
-            key, driver.clock, driver.tx.holder if driver.tx else None, waits="try" not in name, is_for_transaction="xact" in name, savepoints=savepoints
+            key,
+            driver.clock,
+            driver.tx.holder if driver.tx else None,
+            waits="try" not in name,
+            is_for_transaction="xact" in name,
+            savepoints=savepoints,
         )
         return is_got if "try" in name else ""
 
