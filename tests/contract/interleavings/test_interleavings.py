@@ -68,6 +68,14 @@ SAME = {
     "a cascade that misses a new child can be repeated": written(
         REPEATABLE_READ, "parents owned", "A INSERT INTO owned VALUES (5, 2, 0)", "B DELETE FROM parents WHERE id = 2"
     ),
+    "an insert that has looked for its key can be repeated": written(
+        SERIALIZABLE,
+        "items",
+        *(
+            f"{one} INSERT INTO items SELECT 4, 0, 0 WHERE NOT EXISTS (SELECT 1 FROM items WHERE id = 4)"
+            for one in "AB"
+        ),
+    ),
     "what was read before ROLLBACK TO still counts": written(
         SERIALIZABLE,
         "items",

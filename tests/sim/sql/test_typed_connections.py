@@ -259,7 +259,7 @@ def test_on_three_nodes(seed):
         (ConnectionFunctions, "before_commit", lambda *_: None, a_former_holder_cannot_commit),
         (
             AdvisoryLocks,
-            "_has_other_holder",
+            "_other_holders",
             lambda *_: asyncio.sleep(0),
             advisory_locks_are_counted_and_end_with_their_owner,
         ),

@@ -532,10 +532,10 @@ class LockingStatement:
             space.reset()
             space.head = snapshot
             space.forget_schema()
-            is_read = self._tx.read_tables and not set(self._tx.read_tables).isdisjoint(run.plan.tables)
+            space.log.cut(length)
             # A duplicate in the rows of earlier statements, whose locks were lost, is not an error of this one.
             duplicate = cause.__cause__
-            if reached and isinstance(duplicate, apsw.ConstraintError) and not (run.plan.is_lenient or is_read):
+            if reached and isinstance(duplicate, apsw.ConstraintError) and not self._has_looked_first(run, head):
                 raise duplicate from None
             raise
         finally:
@@ -545,3 +545,19 @@ class LockingStatement:
             if last is not None and last.schema == head.schema:
                 tables |= last.tables
             self._tx.last_visit = Visit(length + len(run.changes), head.schema, tables)
+
+    def _has_looked_first(self, run: StatementRun, head: Head) -> bool:
+        """Return whether the transaction may have avoided a duplicate if it had seen a later version."""
+        if run.plan.is_lenient or not set(self._tx.read_tables).isdisjoint(run.plan.tables):
+            return True
+        if self._tx.level != SERIALIZABLE or run.plan.is_blind:
+            return False
+        space = self._space
+        snapshot = space.head
+        try:  # the statement itself may look, as INSERT with WHERE NOT EXISTS does
+            space.show(head)
+            return run.maybe_repeat() and run.error is None
+        finally:
+            space.reset()
+            space.head = snapshot
+            space.forget_schema()
