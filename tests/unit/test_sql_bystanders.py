@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from quorate.sql import Deadlock, LockTimeout, SerializationFailure
+from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
 from quorate.sql.typed import advisory_locks
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
 
@@ -53,12 +53,13 @@ def test_the_first_temporary_table_survives_other_commits(typed, end):
         "CREATE TABLE copied AS SELECT * FROM shops",
         "CREATE MATERIALIZED VIEW copied AS SELECT * FROM shops",
         "ALTER TABLE shops VALIDATE CONSTRAINT positive",
+        "DROP INDEX CONCURRENTLY by_n",
         "SELECT setval('sales_id_seq', 70)",
     ],
 )
 def test_a_statement_does_not_wait_for_an_open_writer(typed, text):
     one, _, impatient = typed
-    one.execute("ALTER TABLE shops ADD CONSTRAINT positive CHECK (n > 0) NOT VALID")
+    one.execute("ALTER TABLE shops ADD CONSTRAINT positive CHECK (n > 0) NOT VALID; CREATE INDEX by_n ON shops (n)")
     one.execute(f"BEGIN; {ADD}")
     impatient.execute(text)
     assert one.execute("INSERT INTO sales (shop) VALUES (1) RETURNING id").fetchone()[0] == (71 if "70" in text else 1)
@@ -154,3 +155,16 @@ def test_a_waiting_migration_does_not_fail_the_inserter_of_a_child(site, typed, 
     site.coordinator.check_invariants()
     with pytest.raises(LockTimeout):
         impatient.execute(ADD)
+
+
+def test_nextval_does_not_outwait_a_migration_that_waits_for_its_caller(site, typed):
+    one, migration, _ = typed
+    one.execute("CREATE SEQUENCE numbers")
+    one.execute(f"BEGIN; {ADD}")
+    waiting = queued(site, migration, "BEGIN; CREATE SEQUENCE others; ALTER TABLE shops ADD m int", 1)
+    with pytest.raises(Deadlock, match="sequence"):
+        one.execute("INSERT INTO notes VALUES (nextval('numbers'))")
+    waiting.result()
+    one.execute("ROLLBACK; SET statement_timeout = 100")
+    with pytest.raises(StatementTimeout):
+        one.execute("SELECT nextval('numbers')")

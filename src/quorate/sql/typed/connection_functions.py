@@ -117,7 +117,7 @@ class ConnectionFunctions:
         self._effects: dict[_CallKey, Any] = {}
         self.last_values = LastValues()
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
-        self._apart = SequenceConnection(connect)
+        self._apart = SequenceConnection(connect, self._driver)
         # Returns the schema that the running statement sees. Each typed connection sets it.
         self.shown_catalog: Callable[[], Catalog] | None = None
         # The rows of pg_catalog, and whether this statement has checked that they are current.

@@ -10,6 +10,7 @@ from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.databases.errors import deadlock
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
 from quorate.sql.typed.schema.texts import INTERNAL
@@ -30,8 +31,9 @@ class _Values(NamedTuple):
 class SequenceConnection:
     """That of one connection. It is opened when needed."""
 
-    def __init__(self, connect: Callable[[], Any]) -> None:
+    def __init__(self, connect: Callable[[], Any], caller: Callable[[], Driver | None]) -> None:
         self._connect = connect
+        self._caller = caller
         self._other: Any = None
         self._cached: dict[str, _Values] = {}
         # It is read once in a statement.
@@ -39,7 +41,9 @@ class SequenceConnection:
 
     def run(self, sql: str, parameters: Any = ()) -> list[Any]:
         """Run a statement of SQLite."""
-        self._other = self._other or self._connect()
+        if self._other is None:
+            self._other = self._connect()
+            self._other._driver.clock.on_wait = partial(_check_caller, self._caller)
         rows: list[Any] = self._other.execute(sql, parameters).fetchall()
         return rows
 
@@ -114,6 +118,19 @@ class SequenceConnection:
         while True:
             with suppress(_CoordinatorChangedError):
                 return self._in_transaction(partial(_commit_id, table, keys, lowest))
+
+
+def _check_caller(caller: Callable[[], Driver | None]) -> None:
+    """End a wait if the calling statement has to stop, or if a migration that has the sequences waits for it.
+
+    The coordinator cannot see that deadlock, because it does not know that the two connections belong together.
+    """
+    if (driver := caller()) is None:
+        return
+    driver.clock.check("; it waited for a sequence")
+    locks = driver.tx.holder if driver.tx else None
+    if locks is not None and locks.held and driver.space.session.runner.run(locks.is_awaited_by(sequences.TABLE)):
+        raise deadlock("a transaction that has defined a sequence")
 
 
 class _CoordinatorChangedError(Exception):

@@ -144,12 +144,14 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
             raise _refusal(parser)
         parser.place = parser.words.index("")  # nothing of that kind can exist
         return
-    _, may_lack, names = parser.take("concurrently"), parser.take("if exists"), parser.listed(parser.table_name)
+    is_concurrent = parser.take("concurrently")
+    may_lack, names = parser.take("if exists"), parser.listed(parser.table_name)
     table, cascades = parser.table_name() if kind == "trigger" and parser.take("on") else "", parser.cascades()
     if table and (trigger := trigger_definitions.find_trigger(editor, table, names[0])):
         trigger_definitions.remove_trigger(editor, trigger)
         return
-    _lock_owners(editor, names, kind)
+    if not (is_concurrent and _maybe_spare_writers(editor, names)):
+        _lock_owners(editor, names, kind)
     if kind == "trigger":
         existing = {
             folded(one.name)
@@ -176,6 +178,15 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         for name in names:
             _drop_one(editor, kind, name, cascades=cascades)
+
+
+def _maybe_spare_writers(editor: Editor, names: list[str]) -> bool:
+    """Begin to drop indexes without a lock on their tables, unless they decide which rows a write has."""
+    editor.lock()
+    entries = filter(None, (editor.catalog.by_name.get(folded(name)) for name in names))
+    return all(
+        one.sql.upper().startswith("CREATE INDEX") and not indexes.helpers_of(editor, one.name) for one in entries
+    )
 
 
 def _drop_one(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
