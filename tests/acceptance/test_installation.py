@@ -41,7 +41,7 @@ def python(request, tmp_path_factory):
 @pytest.fixture(params=["wheel", "git"])
 def url(request, tmp_path):
     if request.param == "git":
-        return f"git+{ROOT.as_uri()}"
+        return ROOT.as_uri().replace("file://", "git+file://localhost")  # the pip of Python 3.11 insists on a host
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(tmp_path), versions=["standard"])
     return Path(wheel).as_uri()
 
