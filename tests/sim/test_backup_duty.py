@@ -23,6 +23,7 @@ class Keepers:
         self.bed, self.broken, self.nodes, self.started = None, set(), {}, []
         self.duties, self.interval_s = {}, 1
         self.backup_interval_s = 3_600
+        self.keep_s = None
 
         async def start(server, start=Server.start):
             await start(server)
@@ -39,7 +40,7 @@ class Keepers:
         if node.env.node in self.broken:
             raise OSError("not mounted")
         await duty.note("log", "")
-        archiver = Archiver(node.backup_relay, self.bed.repository, self.bed.lines.append)
+        archiver = Archiver(node.backup_relay, self.bed.repository, self.bed.lines.append, self.keep_s)
 
         def hurry():
             if tokens := duty.awaited():

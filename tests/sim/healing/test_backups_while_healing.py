@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorate.backups import Repository, Timeline
+from quorate.backups import Archiver, Repository, Timeline
 from quorate.backups.repository import is_group
 from quorate.kernel.errors import UsageError
 from quorate.sim import World
@@ -13,6 +13,7 @@ from quorate.store import Command
 from tests.searches import search
 from tests.sim.healing.bed import Bed
 from tests.sim.healing.test_spares import disturb
+from tests.sim.sql.test_planted_bugs import plant
 from tests.sim.test_backup_duty import Keepers
 from tests.sim.test_backups import Memory
 
@@ -66,6 +67,7 @@ def back_up_while_healing(seed, monkeypatch):
     rng = random.Random(seed)
     keepers = Keepers(monkeypatch)
     keepers.backup_interval_s = rng.choice([4, 15, 3_600])
+    keepers.keep_s = rng.choice([12, 3_600])
     with World(seed) as world:
         bed = keepers.bed = ArchivedBed(world)
         bed.until(lambda: bed.repository.highest("backups"))
@@ -77,7 +79,9 @@ def back_up_while_healing(seed, monkeypatch):
         timeline = Timeline(bed.repository)
         timeline.require_complete()
         bed.check_restore(timeline, timeline.latest(), ended_us)
-        for time_us in rng.sample(range(began_us, ended_us), 6):
+        newest = next(bed.repository.newest_first())
+        oldest_us = max(began_us, newest.cluster.time_us - keepers.keep_s * 1_000_000)
+        for time_us in rng.sample(range(oldest_us, timeline.end_of(newest)), 6):
             try:
                 point = timeline.before(time_us)
             except UsageError:
@@ -89,3 +93,10 @@ def back_up_while_healing(seed, monkeypatch):
 @pytest.mark.parametrize("seed", search(range(12), quick_count=1))
 def test_a_restore_has_the_writes_before_its_time_and_no_later_one(seed, monkeypatch):
     back_up_while_healing(seed, monkeypatch)
+
+
+@pytest.mark.soak
+def test_a_segment_that_lacks_its_last_row_is_found(monkeypatch):
+    plant(monkeypatch, Archiver._copy, "head, view, rows)", "head, view, rows if is_group(head.part) else rows[:-1])")
+    with pytest.raises(AssertionError, match=r"lacks \['shop:"):
+        back_up_while_healing(0, monkeypatch)

@@ -130,6 +130,12 @@ def disturb(bed, *, voter_count, round_count):
     bed.until(bed.is_healed, 80)
     voters = bed.node().first.configuration.voters
     assert len(voters) == voter_count
+    # Before the reads, which would often find a single copy and repair the others.
+    copies = [bed.node(node).keyspaces["carts"].machine.leaderless.cells for node in voters]
+    for key in bed.acknowledged:
+        if key.startswith("cart:"):
+            copy_count = sum(key.removeprefix("cart:").encode() in cells for cells in copies)
+            assert copy_count >= 2, f"{key} is left with {copy_count} copies"
     bed.check(voters[-1])
 
 

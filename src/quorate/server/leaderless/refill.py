@@ -54,6 +54,8 @@ async def refill(part: LeaderlessReplica) -> None:
         sources = [peer for peer, first in buckets.items() if first == leaderless.BUCKET_COUNT]
         # Without a source, this node may only know a topology that is long outdated.
         if sources and plans == state.owners.plans and not uncovered_owners(state, state.node, sources, may_lose=True):
+            if state.owners.is_joint:
+                state.streams.index_keys()
             set_refilling(part, is_refilling=False)
             return
         await asyncio.sleep(_RETRY_AFTER_S)

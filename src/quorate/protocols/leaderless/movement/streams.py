@@ -74,9 +74,7 @@ class Streams:
         self.gains = gains_of(old, new, self._owners.node)
         self.incoming = {}
         self._asked = {}
-        # The index has all old writes: a joint node accepts no more of them.
-        self._index = KeyIndex(self._cells.by_key)
-        self._index.prepare(_PREPARE_COUNT)
+        self.index_keys()
         plan = self._owners.plans[1]
         for gain in self.gains:
             for source in gain.owners:
@@ -84,6 +82,15 @@ class Streams:
                 is_same = known is not None and (known.plan, known.last) == (plan, gain.end - 1)
                 position = known.through + 1 if known is not None and is_same else gain.start
                 self.incoming[gain.start, source] = Incoming(gain, source, position)
+
+    def index_keys(self) -> None:
+        """Begin to index the keys that this node serves.
+
+        A joint node accepts no more old writes, so the index has them all. The exception is a node that has lost its
+        disk: it serves nothing until it has its cells back, and must then index them again.
+        """
+        self._index = KeyIndex(self._cells.by_key)
+        self._index.prepare(_PREPARE_COUNT)
 
     # -- receiver --------
 
