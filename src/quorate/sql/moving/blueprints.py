@@ -6,6 +6,7 @@ from typing import Final, NamedTuple, Protocol
 
 from quorate.kernel.errors import UsageError
 from quorate.sql.moving.drift import PrintedSchema, describe_drift
+from quorate.sql.moving.server import in_their_spelling
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import chosen_name
@@ -105,10 +106,10 @@ class Blueprint:
         statement = "DO " + literal(f"BEGIN EXECUTE 'ALTER SEQUENCE ' || {sequence} || ' {options}'; END")
         self.after_tables.append(Definition(table, f"own sequence of column {column} of {table}", statement))
 
-    def add_constraint(self, table: str, name: str, text: str) -> None:
+    def add_constraint(self, table: str, name: str, text: str, zone: str = "") -> None:
         """Add a constraint other than the primary key."""
         statement = f"ALTER TABLE {quoted(table)} ADD CONSTRAINT {quoted(name)} {text}"
-        self.after_tables.append(Definition(table, f"constraint {name} of {table}", statement))
+        self.after_tables.append(Definition(table, f"constraint {name} of {table}", zoned(statement, zone)))
 
     def add_function(self, name: str, text: str, comment: str | None) -> None:
         """Add a function."""
@@ -147,6 +148,13 @@ def sequence_options(row: SequenceRow) -> str:
     """Return the options of CREATE SEQUENCE, without the type."""
     bounds = f"MINVALUE {row.lowest} MAXVALUE {row.highest}"
     return f"START WITH {row.start} INCREMENT BY {row.increment} {bounds}" + " CYCLE" * row.cycles
+
+
+def zoned(statement: str, zone: str) -> str:
+    """Make PostgreSQL read the times in a definition in a zone, which is given as SQL, or empty for UTC."""
+    if not zone:
+        return statement
+    return "DO " + literal(f"BEGIN SET TimeZone = {zone}; {in_their_spelling(statement)}; SET TimeZone = UTC; END")
 
 
 def fits_serial(row: SequenceRow) -> bool:

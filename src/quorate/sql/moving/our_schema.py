@@ -5,7 +5,7 @@ import sqlite3
 
 from msgspec.structs import replace
 
-from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options
+from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options, zoned
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
@@ -17,6 +17,7 @@ from quorate.sql.typed.schema.resolution import with_column
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
+from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sql.typed.system.view_texts import query_text
 from quorate.sql.typed.system.view_trees import stored_text
@@ -41,7 +42,7 @@ def _column(run: Run, table: str, column: ColumnDefinition) -> ColumnDefinition:
         column = replace(column, collation=column.stored.collation.removeprefix("binary"))
     return replace(
         column,
-        default="" if column.identity else column.default,
+        default="" if column.identity else column.zoned_default,
         collation="C" if column.is_bytewise and column.collation != "C.utf8" else column.collation,
     )
 
@@ -67,7 +68,7 @@ def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
     plan.add_table(replace(table, columns=columns, constraints=named))
     for one in table.constraints:
         if one not in keys and not IS_JSON_CHECK(one.check):
-            plan.add_constraint(table.name, one.name, one.source)
+            plan.add_constraint(table.name, one.name, one.source, zone_of_literals(one.stored))
 
 
 def _current_query(catalog: Catalog, view: TableDefinition) -> str:
@@ -145,7 +146,9 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
             _add_view(plan, catalog, table)
         else:
             plan.losses.append(f"{table.name}: only SQLite knows what this view or virtual table means")
-        plan.after_tables += [Definition(table.name, f"index {one.name}", one.source) for one in table.indexes]
+        for index in table.indexes:
+            zone = zone_of_literals(catalog.by_name[folded(index.name)].sql)
+            plan.after_tables.append(Definition(table.name, f"index {index.name}", zoned(index.source, zone)))
     for row in sequences.values():
         plan.add_sequence(row)
     for function in catalog.routines.functions.values():

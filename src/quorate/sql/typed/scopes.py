@@ -329,6 +329,8 @@ class Scope:
                 raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
             if found:
                 return self.bind(reference, found[0], owner)
+        if reference.column in ("xmin", "xmax", "cmin", "cmax"):
+            raise unsupported(f"the system column {reference.column}", "keep a version in a column of your own")
         table = f"{reference.table}." if reference.table else ""
         raise sql_error("42703", f'column {table}"{reference.column}" does not exist')
 

@@ -15,7 +15,7 @@ from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparis
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
-from quorate.sql.typed.stored_views import depends_on_session, is_as_stored, zone_of_literals
+from quorate.sql.typed.stored_views import depends_on_session, is_as_stored, refuse_captured_names, zone_of_literals
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.system.layouts import SYSTEM_SCHEMAS, system_tables
 from quorate.sql.typed.terms import compile_filter
@@ -220,6 +220,8 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     gains = unit.has_fast_forms or may_have_late_terms(all_nodes)
     if not needs_source and not (gains and is_as_stored(view, unit)):
         return None
+    if needs_source:
+        refuse_captured_names(view, unit)
     rows = _view_rows(item, view, scope)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]

@@ -1,12 +1,47 @@
 """Compares the stored text of a view with what its source means now, in this session."""
 
 import sqlite3
+from collections import Counter
+from collections.abc import Mapping
 
 from quorate.sql.typed.local_times import ZONE, in_zone
 from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Scope, Unit
+from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import Tokens
+
+
+def _columns_in(tokens: Tokens) -> Counter[tuple[str, str]]:
+    return Counter((tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == ".")
+
+
+class EarlierTables:
+    """The `Relations` that a view was compiled for. They lack the columns that its `*` must not find."""
+
+    def __init__(self, catalog: Relations, definition: str) -> None:
+        tokens = Tokens(definition)
+        self._catalog = catalog
+        # A compiled text has a qualifier before each column. That is the name of a table, or an alias after it.
+        self._read = _columns_in(tokens)
+        self._aliases = [
+            (tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == "as"
+        ]
+
+    def relation(self, name: str) -> Relation | None:
+        """See `Relations`."""
+        if (table := self._catalog.relation(name)) is None:
+            return None
+        qualifiers = {name, *(alias for origin, alias in self._aliases if origin == name)}
+        columns = list(table.columns.items())
+        # New columns come last.
+        while len(columns) > 1 and not any((one, columns[-1][0]) in self._read for one in qualifiers):
+            columns.pop()
+        return table._replace(columns=dict(columns), query="", term_indexes=())
+
+    def enums(self) -> Mapping[str, tuple[str, ...]]:
+        """See `Relations`."""
+        return self._catalog.enums()
 
 
 def _text_now(view: Relation, outer: Unit) -> str | None:
@@ -25,6 +60,22 @@ def is_as_stored(view: Relation, outer: Unit) -> bool:
     """Return whether the source of a view still compiles to its text. A new column can change what a name means."""
     text = _text_now(view, outer)
     return text is not None and view.definition.endswith(text)
+
+
+def refuse_captured_names(view: Relation, outer: Unit) -> None:
+    """Raise an error if a name or a NATURAL join in the source of a view would now find a column that came later."""
+    assert outer.relations is not None, "the view was found there"
+    earlier = Unit(EarlierTables(outer.relations, view.definition), outer.compile_term, outer.compile_query)
+    old_text = _text_now(view, earlier)
+    new_text = _text_now(view, outer)
+    if old_text is None or new_text is None:
+        return
+    old = Tokens(old_text)
+    new = Tokens(new_text)
+    has_further_key = "natural" in Parser(view.query).words and new.words.count("=") > old.words.count("=")
+    if has_further_key or _columns_in(old) - _columns_in(new):
+        what = f'this use of the view "{view.name}", one of whose names now also fits a newer column,'
+        raise unsupported(what, "create the view again, with the name of a table before each column")
 
 
 def depends_on_session(view: Relation, outer: Unit) -> bool:

@@ -53,6 +53,7 @@ class Alteration:
 
     def __init__(self, editor: Editor, name: str) -> None:
         self._editor, self._name = editor, editor.find(name, "table", "virtual").name
+        self._converted: set[str] = set()
 
     @property
     def _table(self) -> TableDefinition:
@@ -138,7 +139,7 @@ class Alteration:
             changed = with_resolved_type(editor, parser.with_type(column))
             if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
                 changed = replace(changed, identity="")
-            change_type(editor, self._table, changed, parser.expression_text() if parser.take("using") else "")
+            self._change_type(changed, parser.expression_text() if parser.take("using") else "")
         elif word := parser.take("set default", "drop default"):
             self.set_default(column, parser.expression_text() if word == "set default" else "")
         elif parser.take("set not null"):
@@ -161,6 +162,14 @@ class Alteration:
             )
         elif not parser.maybe_tuning():
             self._alter_identity(parser, column)
+
+    def _change_type(self, column: ColumnDefinition, using: str) -> None:
+        """In PostgreSQL each USING of a statement reads the old row. Here the earlier actions have replaced it."""
+        if lost := self._converted & mentioned(using):
+            what = f'USING with the column "{min(lost)}", which this statement has already converted,'
+            raise unsupported(what, f'change "{column.name}" first')
+        if change_type(self._editor, self._table, column, using):
+            self._converted.add(folded(column.name))
 
     def set_default(self, column: ColumnDefinition, default: str) -> None:
         """Replace or drop a default."""

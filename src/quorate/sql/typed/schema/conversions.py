@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.effects import read_tables
+from quorate.sql.typed.local_times import ZONE, with_literals_in
 from quorate.sql.typed.routines.function_calls import FunctionCalls
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK
 from quorate.sql.typed.schema.columns import INTEGER_BITS, relation_of, typed_column
@@ -28,6 +29,7 @@ from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.tables import rebuild, validate
 from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import recompile_users, users_of
+from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
 from quorate.sqlvalues import DYNAMIC
@@ -98,8 +100,8 @@ def _compiled_using(editor: Editor, table: TableDefinition, column: ColumnDefini
     return value.sql
 
 
-def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> None:
-    """Run ALTER COLUMN TYPE."""
+def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> bool:
+    """Run ALTER COLUMN TYPE, and return whether the values were converted."""
     old, using = column_in(table, column.name), using or quoted(column.name)
     table = with_typed_expressions(table, {folded(old.name)}) if not keeps_form(old, column) else table
     if not keeps_form(old, column) and (user := untyped_user(editor, table, old.name)):
@@ -123,6 +125,7 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
         require_comparable(editor.find(child.name), key, editor.find(key.parent))
         if key.is_valid:
             validate(editor, child.name, key)
+    return is_copied
 
 
 def with_typed_expressions(table: TableDefinition, columns: set[str]) -> TableDefinition:
@@ -161,13 +164,22 @@ def with_typed_expressions(table: TableDefinition, columns: set[str]) -> TableDe
     )
 
 
+def _instants(table: TableDefinition) -> set[str]:
+    return {one.name for one in table.columns if one.is_typed and one.type.element.name == "timestamptz"}
+
+
 def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *, is_copied: bool) -> None:
     """Store a definition in which some columns are changed, and compile again what uses them."""
     editor.settle(table.name)
     old, changed = editor.find(table.name), {*map(folded, values)}
+    # Times in quotes stay the instants that they were. Those that become instants now get the zone of the session.
+    new_instants = _instants(table) - _instants(old)
+    new_zone = ZONE.get() if new_instants else ""
     for column in table.columns:
         if column.is_typed and (column.name in values or changed & mentioned(column.generated)):
-            compiled = with_compiled_values(editor, table, column)
+            default = column.default if column.name in new_instants else column.zoned_default
+            with with_literals_in(zone_of_literals(column.stored.default or column.stored.generated) or new_zone):
+                compiled = with_compiled_values(editor, table, replace(column, default=default))
             if not is_copied and column.is_sparse:
                 compiled = replace(compiled, stored=column.stored)
             table = with_column(table, compiled)
@@ -176,7 +188,8 @@ def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *
         if not one.check or changed.isdisjoint(map(folded, one.columns)):
             constraints.append(one)
         elif one.is_typed or not IS_JSON_CHECK(one.check):
-            constraints.append(with_compiled_check(table, one) if one.is_typed else one)
+            with with_literals_in(zone_of_literals(one.stored) or new_zone):
+                constraints.append(with_compiled_check(table, one) if one.is_typed else one)
     table = replace(table, constraints=tuple(constraints))
     indexes = [one for one in table.all_indexes if one.is_typed and changed & columns_of(one)]
     if not is_copied:
@@ -185,6 +198,7 @@ def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *
             for one in indexes
             if index_statements(one, relation_of(old)) != index_statements(one, relation_of(table))
         ]
+    zones = {one.name: zone_of_literals(one.sql) for one in editor.catalog.attached(table.name, "index")}
     for index in indexes:
         drop_index(editor, index.name)
     if is_copied:
@@ -192,7 +206,8 @@ def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *
     else:
         editor.rewrite_table(with_identities(editor, table))
     for index in indexes:
-        add_index(editor, index)
+        with with_literals_in(zones.get(index.name) or new_zone):
+            add_index(editor, index)
     for name in values:
         before, after = (typed_column(column_in(one, name)) for one in (old, table))
         if (before.type.name, *before[2:5]) != (after.type.name, *after[2:5]):

@@ -72,6 +72,20 @@ class ColumnDefinition(Part, frozen=True):
     stored: StoredColumn = StoredColumn()
 
     @property
+    def zoned_default(self) -> str:
+        """Its default. A constant time has an offset, because the source may rely on the zone of its session."""
+        stored = self.stored.default
+        if (
+            self.is_typed
+            and self.default
+            and self.type.name == "timestamptz"
+            and stored.startswith("'")
+            and "infinity" not in stored
+        ):
+            return stored.removesuffix("'") + "+00'"
+        return self.default
+
+    @property
     def shown_collation(self) -> str:
         """The name of its collation in PostgreSQL."""
         return "C" if self.collation == DECLARED_C else self.collation

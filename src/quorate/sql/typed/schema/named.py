@@ -7,6 +7,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.function_definitions import drop_functions
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.conversions import change_type, convert
@@ -254,15 +256,26 @@ def _change_columns(editor: Editor, new: NamedDefinition, before: str, after: st
                 if column.type.is_array
                 else f"CASE {using} WHEN {before} THEN {after} ELSE CAST({using} AS text) END"
             )
-        default = (column.stored.default if column.default and not column.type.is_array else column.default).replace(
-            before, after
-        )
+        default = column.default
+        if default and not column.type.is_array:
+            default = column.stored.default.replace(before, after)
+        elif default and before:
+            default = _with_renamed_element(editor, column, before, after)
         change_type(
             editor,
             table,
             replace(column, labels=new.values, default=default),
             using,
         )
+
+
+def _with_renamed_element(editor: Editor, column: ColumnDefinition, before: str, after: str) -> str:
+    """Return the default of an array of labels, of which one is renamed."""
+    if column.stored.default.startswith("("):
+        return column.default.replace(before, after)
+    source = f"CAST(array_replace(CAST({column.default} AS text[]), {before}, {after}) AS text)"
+    value = compile_expression(source, Relation("", {}, enum_types={column.enum: column.labels}))
+    return literal(editor.query(f"SELECT {value.sql}")[0][0])
 
 
 def comment_on_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:

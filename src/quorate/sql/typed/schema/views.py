@@ -16,6 +16,7 @@ from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_u
 from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
+from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import unstorable_call
@@ -27,9 +28,11 @@ from quorate.sql.typed.schema.indexes import drop_index
 from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
+from quorate.sql.typed.scopes import Unit
+from quorate.sql.typed.stored_views import EarlierTables, refuse_captured_names, zone_of_literals
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
-from quorate.sql.typed.system.view_trees import EarlierTables
+from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.volatility import nodes_of_source
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
@@ -323,8 +326,11 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
     for entry in entries:
         if not (old := read_view(entry.sql)).is_typed:
             continue
+        if entry.kind == "view" and (view := editor.catalog.relation(folded(entry.name))):
+            refuse_captured_names(view, Unit(editor.catalog, compile_term, compile_query))
         try:
-            text = editor.storable(f"CREATE {entry.kind.upper()} {_compiler_of(entry)(editor, old)}")
+            with with_literals_in(zone_of_literals(entry.sql)):
+                text = editor.storable(f"CREATE {entry.kind.upper()} {_compiler_of(entry)(editor, old)}")
         except (sqlite3.ProgrammingError, sqlite3.DataError) as cause:
             raise unsupported(f"this change of a column that {_described(entry)} uses", str(cause)) from None
         if entry.kind == "view" and is_misread(old.query, entry.sql):

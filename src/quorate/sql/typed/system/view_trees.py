@@ -1,7 +1,7 @@
 """Finds out what the names in the source of a view refer to."""
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from quorate.sql.typed import nodes
@@ -9,42 +9,14 @@ from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.texts import QUERY_PREFIX
 from quorate.sql.typed.scopes import Output, Scope, Unit
+from quorate.sql.typed.stored_views import EarlierTables
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import Tokens, folded
-
-
-class EarlierTables:
-    """The `Relations` that a view was compiled for. They lack the columns that its `*` must not find."""
-
-    def __init__(self, catalog: Catalog, definition: str) -> None:
-        tokens = Tokens(definition)
-        self._catalog = catalog
-        # A compiled text has a qualifier before each column. That is the name of a table, or an alias after it.
-        self._read = {(tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == "."}
-        self._aliases = [
-            (tokens.name(at - 1), tokens.name(at + 1)) for at, word in enumerate(tokens.words) if word == "as"
-        ]
-
-    def relation(self, name: str) -> Relation | None:
-        """See `Relations`."""
-        if (table := self._catalog.relation(name)) is None:
-            return None
-        qualifiers = {name, *(alias for origin, alias in self._aliases if origin == name)}
-        columns = list(table.columns.items())
-        # New columns come last.
-        while len(columns) > 1 and not any((one, columns[-1][0]) in self._read for one in qualifiers):
-            columns.pop()
-        return table._replace(columns=dict(columns), query="", term_indexes=())
-
-    def enums(self) -> Mapping[str, tuple[str, ...]]:
-        """See `Relations`."""
-        return self._catalog.enums()
+from quorate.sqlcore import folded
 
 
 class ViewTree(NamedTuple):
