@@ -52,6 +52,16 @@ def parameters(conn):
 
 
 @case
+def unregistered_arrays(conn):
+    conn.execute("CREATE TYPE mood AS ENUM ('sad', 'so so'); CREATE EXTENSION IF NOT EXISTS citext")
+    query = """SELECT '{sad,"so so",NULL}'::mood[], '{Ab}'::citext[], '{a}'::tsvector[], '{a}'::varchar[]"""
+    yield attempt(conn.execute, query)
+    oid, array_oid = conn.execute("SELECT oid, typarray FROM pg_type WHERE typname = 'mood'").fetchone()
+    psycopg.types.TypeInfo("mood", oid, array_oid).register(conn)
+    yield attempt(conn.execute, query), conn.rollback()
+
+
+@case
 def placeholders(conn):
     for text, params in [
         ("SELECT %(a)s + %(a)s, 7 %% 4, '%%'", {"a": 1, "unused": object()}),

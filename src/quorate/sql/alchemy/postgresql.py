@@ -19,6 +19,7 @@ from quorate.sql.typed.type_oids import PG_TYPES
 
 require_psycopg("postgresql+quorate://", ImportError)
 
+from psycopg.types import TypeInfo  # noqa: E402
 from psycopg.types.hstore import HstoreLoader  # noqa: E402
 
 from quorate.sql.pgapi import asynchronous, connection  # noqa: E402
@@ -65,7 +66,9 @@ class PostgresqlDialect(TypedDialect, PGDialect_psycopg):  # type: ignore[misc] 
     def create_connect_args(self, url: URL) -> Any:
         """Return the arguments of `connect`, which are those of psycopg."""
         _, options = super().create_connect_args(self._without_level(url))  # type: ignore[no-untyped-call]
-        options["context"].register_loader(PG_TYPES["hstore"].oid, HstoreLoader)
+        hstore = PG_TYPES["hstore"]
+        TypeInfo(hstore.name, hstore.oid, hstore.array_oid).register(options["context"])
+        options["context"].register_loader(hstore.oid, HstoreLoader)
         return [], options
 
     def connect(self, *_: Any, autocommit: bool = False, **options: Any) -> Any:

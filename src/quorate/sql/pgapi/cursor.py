@@ -9,7 +9,6 @@ from typing import Any, Self
 
 import psycopg
 from psycopg.adapt import AdaptersMap
-from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from quorate.sql.dbapi.results import Outcome
@@ -19,7 +18,7 @@ from quorate.sql.pgapi.placeholders import QueryTemplate, template_of
 from quorate.sql.pgapi.results import PgResult, described
 from quorate.sql.pgapi.session import PgSession
 from quorate.sql.pgapi.spans import statement_span
-from quorate.sql.pgapi.values import TimeDisplay, adapted, row_decoder
+from quorate.sql.pgapi.values import TimeDisplay, adapted, loader_for, row_decoder
 from quorate.sql.typed.wire.values import WireColumn, text_column
 
 
@@ -184,7 +183,7 @@ class PgCursor:
         if columns and isinstance(rows, list):
             count = len(rows)
         if rows and columns:
-            loaders = tuple([self._adapters.get_loader(one.element_oid, Format.TEXT) for one in columns])
+            loaders = tuple([loader_for(self._adapters, one) for one in columns])
             if decode := row_decoder(columns, loaders, self._time_display()):
                 rows = map(decode, rows)
         return PgResult(text, columns, iter(rows), count)

@@ -15,6 +15,7 @@ from uuid import UUID
 from psycopg import Binary, DataError, postgres
 from psycopg.adapt import AdaptersMap, Dumper, PyFormat, Transformer
 from psycopg.pq import Format
+from psycopg.types.string import TextLoader
 
 from quorate.sql.typed.type_oids import type_with_oid
 from quorate.sql.typed.wire.values import WireColumn
@@ -99,15 +100,23 @@ def _time_converter(decode: Converter, display: TimeDisplay) -> Converter:
     return lambda form: decode(form).astimezone(zone)
 
 
+def loader_for(adapters: AdaptersMap, column: WireColumn) -> Any:
+    """Return the loader of a column, or of its elements. An unregistered array has none, and arrives as text."""
+    loader = adapters.get_loader(column.numbers.oid, Format.TEXT)
+    if loader is None or not column.type.is_array:
+        return loader
+    return adapters.get_loader(column.element_oid, Format.TEXT) or TextLoader
+
+
 def _converter(kind: SqlType, oid: int, loader: Any, display: TimeDisplay) -> Converter | None:
     if kind.name in (DYNAMIC.name, "unknown"):
         return None
     form = form_of(kind.name)
+    if loader is None:
+        return form.show
     if kind.is_array and (unpack := form.unpack):
         convert = _converter(kind.element, oid, loader, display)
         return unpack if convert is None else lambda value: array_text.mapped(convert, unpack(value))
-    if loader is None:
-        return form.show
     if kind.name not in _DECODED_BY_ENGINE or loader is not _DEFAULTS.get_loader(oid, Format.TEXT):
         load = loader(oid).load
         return lambda value: load(form.show(value).encode())
