@@ -25,7 +25,9 @@ from quorate.sqlvalues.types import (
     VECTOR_TYPES,
     SqlType,
     alias_form,
+    is_uncertain,
     needs_postgresql,
     sql_error,
+    uncertain,
 )
 from quorate.sqlvalues.zones import setting_of_zone, zone_named, zone_of_setting

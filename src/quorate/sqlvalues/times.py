@@ -22,7 +22,7 @@ from quorate.sqlvalues.intervals import (
     show_clock,
 )
 from quorate.sqlvalues.signatures import declare, function
-from quorate.sqlvalues.types import SqlType, sql_error
+from quorate.sqlvalues.types import SqlType, sql_error, uncertain
 from quorate.sqlvalues.zones import to_local, to_utc, zone_named
 
 read_moment: Final = datetime.fromisoformat
@@ -40,6 +40,8 @@ _DATE: Final = re.compile(
 )
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d?)(?::(\d\d?)(\.\d*+)?)? *+(?:([ap])m\b *+)?", re.ASCII | re.IGNORECASE)
 _OFFSET: Final = re.compile(r"([-+])(0?\d|1[0-5])(?:([0-5]\d)|:([0-5]\d)(?::([0-5]\d))?)?", re.ASCII)
+# PostgreSQL reads many more spellings. Each has a long number, two numbers, or one of a few words.
+_MAY_BE_TIME: Final = re.compile(r"\d{4}|\d\D++\d|allballs|today|tomorrow|yesterday", re.IGNORECASE).search
 
 
 def _out_of_range(what: object) -> Exception:
@@ -76,7 +78,8 @@ def _read(text: str, type_name: str, default_zone: str = "") -> tuple[datetime, 
     if not (clock if type_name == "time" else dated) or (
         rest and not rest[0].isalpha() and not _OFFSET.fullmatch(rest)
     ):
-        raise invalid_input(type_name, text, "22007")
+        error = invalid_input(type_name, text, "22007")
+        raise uncertain(error) if _MAY_BE_TIME(text) else error
     return day, elapsed_us, _zone_of_input(rest or default_zone)
 
 
@@ -149,7 +152,7 @@ def shifted(moment: datetime, by: Interval, sign: int = 1) -> datetime:
             moment = moment.replace(year, month + 1, min(moment.day, calendar.monthrange(year, month + 1)[1]))
         return moment + timedelta(sign * by.days, 0, sign * by.microseconds)
     except (ValueError, OverflowError):
-        raise sql_error("22008", "timestamp out of range: the years 1 to 9999 are supported") from None
+        raise uncertain(sql_error("22008", "timestamp out of range: the years 1 to 9999 are supported")) from None
 
 
 @function()

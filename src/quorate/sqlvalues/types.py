@@ -84,6 +84,17 @@ def sql_error(sqlstate: str, text: str) -> sqlite3.Error:
     return error
 
 
+def uncertain(error: sqlite3.Error) -> sqlite3.Error:
+    """Mark an error about something that PostgreSQL may accept. No handler of PL/pgSQL can hide it."""
+    vars(error)["_is_uncertain"] = True
+    return error
+
+
+def is_uncertain(error: Exception) -> bool:
+    """Return whether an error has that mark."""
+    return hasattr(error, "_is_uncertain")
+
+
 def needs_postgresql(what: str, advice: str = "") -> sqlite3.Error:
     """Return the error for a feature that Quorate leaves to PostgreSQL."""
     start = "; ".join(filter(None, [f"{what} is not supported", advice]))

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import cache, lru_cache
 from typing import Final
 
-from quorate.sqlvalues.types import sql_error
+from quorate.sqlvalues.types import sql_error, uncertain
 
 # An abbreviation is a fixed offset, even if a zone with summer time has the same name.
 _HOURS: Final = {
@@ -60,7 +60,9 @@ def zone_named(name: str) -> tzinfo:
         return zoneinfo.ZoneInfo(name)
     except (KeyError, ValueError, OSError):
         if folded not in _spellings():
-            raise sql_error("22023", f'time zone "{name:.200}" not recognized') from None
+            error = sql_error("22023", f'time zone "{name:.200}" not recognized')
+            # PostgreSQL knows more abbreviations and rules of POSIX, but the same names of places.
+            raise (error if "/" in name else uncertain(error)) from None
         return zoneinfo.ZoneInfo(_spellings()[folded])
 
 

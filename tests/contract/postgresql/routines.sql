@@ -409,3 +409,118 @@ CREATE TRIGGER field BEFORE INSERT ON page FOR EACH ROW EXECUTE FUNCTION field('
 ?CREATE OR REPLACE FUNCTION field() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN CASE WHEN true THEN NEW ELSE OLD END; END $$
 DO $$ BEGIN INSERT INTO page VALUES ('a'), ('a'); EXCEPTION WHEN unique_violation THEN RAISE NOTICE '%', SQLERRM; END $$
 ?SELECT lower(word => 'a')
+
+-- such checks leave all forms of a write, and apply to the rows of actions
+CREATE TABLE bin (id int PRIMARY KEY, n int, note text, at timestamptz CHECK (extract(hour FROM at) < 12), up int REFERENCES item ON DELETE SET NULL, EXCLUDE (n WITH =))
+INSERT INTO item (name) VALUES ('a'), ('b')
+INSERT INTO bin (id, n, up) VALUES (1, -1, 1), (2, 2, 2), (3, 3, 2)
+ALTER TABLE bin ADD CHECK (n > 0) NOT VALID; CREATE SEQUENCE turn; SET TIME ZONE 'Asia/Tokyo'
+UPDATE bin SET note = 'x' WHERE id > 1 RETURNING (SELECT count(note) FROM bin)
+!UPDATE bin SET note = 'x' RETURNING (SELECT count(note) FROM bin)
+WITH c AS (SELECT 7 AS k) UPDATE bin SET note = nextval('turn') WHERE id > 1 RETURNING (SELECT k FROM c), currval('turn') > 0
+INSERT INTO bin VALUES (2), (3) ON CONFLICT (id) DO UPDATE SET note = (SELECT sum(n) FROM bin) RETURNING note
+INSERT INTO bin VALUES (4, 2), (5, 5) ON CONFLICT DO NOTHING RETURNING id
+!INSERT INTO bin VALUES (6, 6, '', '2030-01-01 13:00') ON CONFLICT DO NOTHING
+!INSERT INTO bin VALUES (6, 6, '', '2030-01-01 22:00')
+!INSERT INTO bin VALUES (6, -6)
+!DELETE FROM item WHERE id = 1
+CREATE TRIGGER tell BEFORE DELETE ON item EXECUTE FUNCTION tell()
+!DELETE FROM item WHERE id = 1
+DELETE FROM item WHERE id = 2
+SELECT id, note, up FROM bin ORDER BY id
+
+-- a function never sees another part of its statement than in PostgreSQL
+CREATE FUNCTION logged() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM log'
+CREATE FUNCTION logged_before() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM log'
+CREATE FUNCTION counted() RETURNS int LANGUAGE plpgsql AS $$ DECLARE k int; BEGIN EXECUTE 'SELECT count(*) FROM item' INTO k; RETURN k; END $$
+CREATE FUNCTION add_line() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO log DEFAULT VALUES; RETURN NEW; END $$
+INSERT INTO item (n) VALUES (counted()) RETURNING n
+?INSERT INTO item (n) VALUES (counted()), (counted())
+?INSERT INTO log (what) SELECT logged() + generate_series(1, 2)
+ALTER TABLE log ADD item int DEFAULT 1 REFERENCES item ON DELETE CASCADE
+?DELETE FROM item RETURNING logged_before()
+CREATE TRIGGER add_line BEFORE INSERT ON item FOR EACH ROW EXECUTE FUNCTION add_line()
+INSERT INTO item (n) VALUES (logged_before()), (logged_before()) RETURNING n, logged()
+INSERT INTO item (n) VALUES (logged()) RETURNING n
+?INSERT INTO item (n) VALUES (logged()), (logged())
+?INSERT INTO item (n) VALUES (1) RETURNING logged_before()
+
+-- a function runs as often as in PostgreSQL
+CREATE FUNCTION put(text) RETURNS int LANGUAGE sql AS 'INSERT INTO log (what) VALUES ($1) RETURNING id'
+SELECT put(unnest(ARRAY['a', 'b']))
+SELECT generate_series(1, put('c'))
+?SELECT put('d'), generate_series(1, 2)
+?SELECT put('d') BETWEEN 1 AND 9
+?SELECT (1, put('d')) < (0, 0)
+CREATE FUNCTION small(k int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', k; ASSERT k < 3; RETURN k; END $$
+SELECT k, k FROM (SELECT small(id) AS k FROM log WHERE id < 3) s
+!SELECT count(*) FROM (SELECT small(id) FROM log) s
+CREATE SEQUENCE turn; CREATE VIEW turns AS SELECT nextval('turn'); CREATE FUNCTION next_turn() RETURNS bigint LANGUAGE sql AS 'SELECT * FROM turns'
+SELECT k, k FROM (SELECT next_turn() AS k FROM log) s
+DO $$ DECLARE k int := 3; BEGIN SELECT small(id) INTO k FROM log LIMIT k; SELECT small(id) INTO k FROM log LIMIT 3; END $$
+
+-- a function has the collation of its arguments
+CREATE TABLE word (w text COLLATE "C"); INSERT INTO word VALUES ('a'), ('B'), ('É')
+CREATE FUNCTION shown(t text) RETURNS text LANGUAGE plpgsql AS $$ DECLARE own text := 'a'; BEGIN RETURN t || lower(t) || (own < 'B'); END $$
+SELECT shown(w), shown('É') FROM word ORDER BY 1
+DO $$ DECLARE t word.w%TYPE := 'a'; BEGIN RAISE NOTICE '%', t < 'B'; END $$
+
+-- what PostgreSQL reads in a definition keeps its meaning
+SET TIME ZONE 'Asia/Tokyo'
+CREATE FUNCTION since(at timestamptz DEFAULT '2030-01-01') RETURNS text RETURN at || ' ' || timestamptz '2031-01-01'
+CREATE TRIGGER tell BEFORE INSERT ON item FOR EACH ROW WHEN (to_timestamp(NEW.n) > '1970-01-01 05:00') EXECUTE FUNCTION tell()
+SET TIME ZONE 'UTC'
+INSERT INTO item DEFAULT VALUES RETURNING since()
+CREATE FUNCTION most() RETURNS text RETURN (SELECT max(n) || since() FROM item)
+?ALTER TABLE item RENAME n TO amount
+?ALTER TABLE item RENAME TO thing
+?ALTER FUNCTION since RENAME TO later
+ALTER TABLE item RENAME price TO cost; ALTER FUNCTION most RENAME TO highest
+SELECT highest()
+CREATE FUNCTION hex(int) RETURNS text RETURN 'own'
+?ALTER TABLE log ALTER what SET DEFAULT hex(1)
+
+-- a handler hides nothing that PostgreSQL may accept, and undoes settings
+CREATE FUNCTION works(term text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'SELECT ' || term; RETURN true; EXCEPTION WHEN OTHERS THEN RETURN false; END $$
+SELECT works($$date 'soon'$$), works($$date '2030-02-30'$$), works($$date '2030-02-03'$$), works($$current_setting('app.absent')$$)
+?SELECT works($$date '2/3/30'$$)
+?SELECT works($$date '0044-03-15 BC'$$)
+?SELECT works($$inet '10.0.0.1' + 1$$)
+?SELECT works($$current_setting('wal_level')$$)
+?SELECT works('xmin FROM item')
+CREATE FUNCTION undone() RETURNS text LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('app.k', 'x', true); RAISE 'no'; EXCEPTION WHEN OTHERS THEN RETURN current_setting('app.k'); END $$
+SELECT undone()
+?DO $$ DECLARE r record; BEGIN SELECT 1 AS "A", 2 AS a INTO r; END $$
+
+-- the texts of a search trigger stay apart
+CREATE TABLE page (title text, body text, words tsvector)
+CREATE TRIGGER words BEFORE INSERT ON page FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(words, 'pg_catalog.english', title, body)
+INSERT INTO page VALUES ('ash <birch', 'the oak> elm') RETURNING words
+
+-- AND and OR protect their later operands
+CREATE FUNCTION is_large(t text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN IF t ~ '^\d+$' AND t::int > 5 THEN RETURN true; END IF; RETURN t = 'x' OR t::int < 0; END $$
+INSERT INTO log (what) VALUES ('x'), ('7'), ('1'), (NULL)
+SELECT is_large(what), what <> 'x' AND what::int > 5, id = 1 OR 6 / (id - 1) = 3 OR NULL FROM log ORDER BY id
+CREATE UNIQUE INDEX ON item (n) WHERE NOT (price > 1 AND n % 2 = 0)
+INSERT INTO item (price) VALUES (1), (1) ON CONFLICT (n) WHERE NOT (price > 1 AND n % 2 = 0) DO NOTHING
+
+-- a stable function sees no write of its statement
+CREATE FUNCTION put() RETURNS int LANGUAGE sql AS 'INSERT INTO log DEFAULT VALUES RETURNING id'
+CREATE FUNCTION after_put() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT put(); SELECT count(*) FROM log'
+CREATE FUNCTION counted() RETURNS int STABLE LANGUAGE plpgsql AS $$ DECLARE k int; BEGIN EXECUTE 'SELECT count(*) FROM log' INTO k; RETURN k; END $$
+?SELECT after_put()
+?SELECT put(), counted()
+CREATE FUNCTION look() RETURNS trigger STABLE LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', (SELECT count(*) FROM log); RETURN NEW; END $$
+CREATE TRIGGER look AFTER INSERT ON item EXECUTE FUNCTION look(); CREATE TRIGGER look AFTER INSERT ON log EXECUTE FUNCTION look()
+INSERT INTO item (price) VALUES (1)
+?INSERT INTO log DEFAULT VALUES
+
+-- fields of rows, and labels in definitions
+DO $$ DECLARE r record; BEGIN SELECT max(price) AS top INTO r FROM item; r.top := 1.234;
+  DECLARE i item; BEGIN SELECT 5, 'a', 'x' INTO i; EXCEPTION WHEN OTHERS THEN RAISE NOTICE '% %', r, i.id; END; END $$
+CREATE TYPE size AS ENUM ('s', 'm', 'l'); ALTER TABLE item ADD size size
+CREATE FUNCTION fitting(wanted size DEFAULT 's') RETURNS size RETURN wanted
+CREATE TRIGGER tell AFTER INSERT ON item FOR EACH ROW WHEN (NEW.size = 'm') EXECUTE FUNCTION tell()
+?ALTER TYPE size RENAME VALUE 's' TO 'small'
+?ALTER TYPE size RENAME VALUE 'm' TO 'medium'
+ALTER TYPE size RENAME VALUE 'l' TO 'large'

@@ -34,7 +34,7 @@ def test_a_script_has_the_answers_of_postgresql_with_and_without_each_index(serv
     for seed in range(sized(quick=2, soak=25)):
         if difference := compare(server, generate(topic, seed), tally):
             pytest.fail(f"--topic {topic} --seed {seed}\n{shrunk(server, difference)}", pytrace=False)
-    assert tally.share("refused") <= 0.03, tally
+    assert tally.share("refused") <= TOPICS[topic].refused_share_max, tally
     assert tally.share("invalid") <= 0.1, tally
     assert tally.share("answered") >= sized(quick=0.25, soak=0.4), tally
 

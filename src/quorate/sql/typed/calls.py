@@ -48,6 +48,7 @@ from quorate.sqlvalues import (
     library,
     needs_postgresql,
     sql_error,
+    uncertain,
 )
 
 RANKINGS: Final = {
@@ -107,7 +108,7 @@ def _missing(name: str, arguments: Sequence[Value]) -> sqlite3.Error:
 def resolved(name: str, arguments: Sequence[Value]) -> tuple[Signature, list[Value], str]:
     """Return the form for a call, the arguments with the types that it takes, and its result."""
     if (choice := choose(name, tuple([one.type.name for one in arguments]))) is None:
-        raise _missing(name, arguments)
+        raise uncertain(_missing(name, arguments))
     if is_ambiguous(name, arguments):
         types = ", ".join(one.type.name for one in arguments)
         raise sql_error("42725", f"{name} is not unique for ({types}); add a CAST")

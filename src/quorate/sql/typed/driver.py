@@ -412,7 +412,8 @@ class TypedDriver:
             statement.has_effects = prepared.statement.has_effects
             statement.planned_tables = prepared.statement.planned_tables
         if prepared.steps is not None:
-            statement = SteppedWrite(self.driver, prepared.steps, schema.links, items[0]).added_to(statement)
+            steps = SteppedWrite(self.driver, prepared.steps, schema.links, items[0], prepared.checks)
+            statement = steps.added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)
 
     def _run_skipping(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:

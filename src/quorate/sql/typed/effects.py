@@ -96,6 +96,13 @@ def written_tables(change: nodes.Change, catalog: Catalog) -> Iterator[tuple[str
             yield action.child, "delete" if action.caused.updated is None else "update"
 
 
+def updated_columns(change: nodes.Change, catalog: Catalog) -> list[tuple[str, frozenset[str]]]:
+    """Return the tables in which a statement or its actions may store rows, each with the columns after SET."""
+    first = _first_event(change)
+    events = [first, *(one.caused for one in _actions(first, catalog) if one.name != "restrict")]
+    return [(table, updated) for table, updated in events if updated is not None]
+
+
 def _first_event(change: nodes.Change) -> _Event:
     table = folded(str(change.target.origin))
     if change.verb == "delete":

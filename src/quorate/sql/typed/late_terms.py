@@ -55,6 +55,15 @@ def may_have_late_terms(all_nodes: list[object]) -> bool:
     return has_condition and any(isinstance(one, nodes.Reference) for one in walk(list(filter(may_fail, all_nodes))))
 
 
+def needs_protection(terms: list[nodes.Term], scope: Scope) -> bool:
+    """Return whether some operands of AND or OR may fail for a row, and no schema depends on their text."""
+    if scope.unit.is_stored:
+        return False
+    failing = list(filter(may_fail, walk(terms, may_fail)))
+    names = {folded(one.column) for one in walk(failing) if isinstance(one, nodes.Reference)}
+    return bool(names.difference(*(table.computed_in_indexes for table in scope.unit.tables)))
+
+
 def late_terms(term: nodes.Term, scope: Scope) -> Iterator[nodes.Term]:
     """Yield the outermost parts of a compiled term that have to wait for the plain conditions."""
     unit = scope.unit

@@ -10,6 +10,7 @@ from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
+from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.compiler import Compiled, compile_tree
 from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.explanations import wants_analysis
@@ -19,10 +20,10 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
-from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines, needs_routines
-from quorate.sql.typed.routines.row_checks import with_checked_columns
+from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks, with_checked_columns
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
@@ -125,6 +126,7 @@ class Prepared:
         self.spelled: frozenset[int] = frozenset()
         self.decimals: Sequence[int] = ()
         self.steps = compiled.steps
+        self.checks: Sequence[RowCheck] = ()
         self.routines: RoutinePlan | None = None
         self.source: Prepared | None = Prepared(engine, parsed, compiled.source) if compiled.source else None
         self.columns: tuple[tuple[str, str], ...] = tuple((one.name, one.type.name) for one in compiled.columns)
@@ -262,6 +264,7 @@ class TypedSchema:
         decided, decimals = decided_types(parsed.tree, self, types)
         with in_zone(zone):
             compiled, routines = self.compiled(parsed, decided, values)
+            checks = unseen_checks(parsed.tree, self.catalog) if isinstance(parsed.tree, nodes.Change) else []
         if parsed.explanation:
             compiled = compiled.source or compiled
         one = Prepared(engine, parsed, compiled, id_use(parsed.tree, self.catalog))
@@ -269,6 +272,9 @@ class TypedSchema:
             one.routines = routines
             one.statement.reads_content = routines.reads_content
         (one.source or one).statement.planned_tables = planned_tables(parsed.tree, self.catalog)
+        if checks and not parsed.explanation:
+            one.checks = checks
+            one.steps = one.steps or StepPlan(Effects())
         one.decimals = decimals
         one.spelled = spelled_parameters(parsed.tree, self.catalog)
         self._make_room(len((one.source or one).statement.text))

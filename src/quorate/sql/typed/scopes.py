@@ -19,7 +19,7 @@ from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import SqlType, library, same, sql_error
+from quorate.sqlvalues import SqlType, library, same, sql_error, uncertain
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
@@ -332,7 +332,8 @@ class Scope:
         if reference.column in ("xmin", "xmax", "cmin", "cmax"):
             raise unsupported(f"the system column {reference.column}", "keep a version in a column of your own")
         table = f"{reference.table}." if reference.table else ""
-        raise sql_error("42703", f'column {table}"{reference.column}" does not exist')
+        error = sql_error("42703", f'column {table}"{reference.column}" does not exist')
+        raise uncertain(error) if reference.column in ("xmin", "xmax", "cmin", "cmax", "tableoid") else error
 
     def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
         """Record that a term stands for a column of this scope, or of one around it."""

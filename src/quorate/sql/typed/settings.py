@@ -10,7 +10,7 @@ from quorate.sql.concurrent.limits import STATEMENT_S
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.known_settings import IDLE_TIMEOUT, KNOWN_SETTINGS, SEARCH, amount_of, span_text
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlvalues import DEFAULT_CONFIGURATION, sql_error, zone_of_setting
+from quorate.sqlvalues import DEFAULT_CONFIGURATION, sql_error, uncertain, zone_of_setting
 
 _OWN_NAME: Final = re.compile(r"[^\W\d][\w$]*+(?:\.[^\W\d][\w$]*+)++")
 _OWN_COUNT_MAX: Final = 1_000
@@ -122,7 +122,8 @@ class SessionSettings:
     def show(self, name: str) -> str:
         """Like `find`, but raise an error."""
         if (value := self.find(name)) is None:
-            raise sql_error("42704", f'unrecognized configuration parameter "{name}"')
+            error = sql_error("42704", f'unrecognized configuration parameter "{name}"')
+            raise error if "." in name else uncertain(error)
         return value
 
     def _of_driver(self, name: str) -> str:

@@ -1,7 +1,7 @@
 """Runs a write that would see its own effects if SQLite ran it as one statement. `effects.py` finds these.
 
 1. SQLite changes the rows of the statement's own table.
-2. The referential actions run, if their time matters (`referential_actions.py`).
+2. The referential actions run, if their time matters (`referential_actions.py`). All rows then pass `row_checks.py`.
 3. A query computes RETURNING, if SQLite cannot. For its subqueries, the changes are taken back inside a savepoint.
 
 To the driver, all steps are one statement. They have one snapshot, and run again together if that was stale.
@@ -9,19 +9,20 @@ To the driver, all steps are one statement. They have one snapshot, and run agai
 
 import copy
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import apsw
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.spooled import RowLog
-from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
+from quorate.sql.concurrent.spooled_rows import CollectedRows, SpooledRows, collected
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.connection_functions import ConnectionFunctions
 from quorate.sql.typed.referential_actions import ActionQueue, SchemaLinks
+from quorate.sql.typed.routines.row_checks import RowCheck
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
@@ -37,7 +38,9 @@ class SteppedWrite:
 
     postpones_keys = False
 
-    def __init__(self, driver: Driver, plan: StepPlan, links: SchemaLinks, values: Sequence[Any]) -> None:
+    def __init__(
+        self, driver: Driver, plan: StepPlan, links: SchemaLinks, values: Sequence[Any], checks: Sequence[RowCheck]
+    ) -> None:
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._space = driver.space
         self._engine = driver.space.engine
@@ -45,6 +48,7 @@ class SteppedWrite:
         self._plan = plan
         self._links = links
         self._values = values
+        self._checks = checks
 
     def added_to(self, shared: Statement) -> Statement:
         """Return a copy of a statement that has these steps."""
@@ -54,12 +58,22 @@ class SteppedWrite:
 
     def __call__(self, text: str, parameters: Any, /) -> tuple[CollectedRows, int]:
         """See `Steps`. After an error, nothing has changed."""
+        try:
+            return self._run(text, parameters)
+        except apsw.ConstraintError as error:
+            if any(
+                one.depends_on_zone and str(error) == f"CHECK constraint failed: {one.name}" for one in self._checks
+            ):
+                self._raise_for_own_zone(text, parameters)
+            raise
+
+    def _run(self, text: str, parameters: Any) -> tuple[CollectedRows, int]:
         inverse = RowLog()
         self._notes.clear()  # the driver may have tried the text alone, to find the rows that are in its way
         stand_ins = StandIns(self._engine, self._notes, self._plan.effects)
         self._space.run("SAVEPOINT steps")
         try:
-            with stand_ins.installed(), self._collecting(inverse), self._acting_late(stand_ins):
+            with stand_ins.installed(), self._collecting(inverse), self._checking(), self._acting_late(stand_ins):
                 rows = collected(self._engine.execute(text, parameters))
                 count = self._engine.changes()
             if rows and self._plan.returning:
@@ -84,6 +98,35 @@ class SteppedWrite:
             yield
         finally:
             self._engine.preupdate_hook(None, id=note)
+
+    # -- checks --------
+
+    @contextmanager
+    def _checking(self) -> Iterator[None]:
+        if not self._checks:
+            yield
+            return
+        rows = SpooledRows()
+
+        def note(update: apsw.PreUpdate) -> None:
+            for place, check in enumerate(self._checks):
+                if update.table_name == check.table and update.new:
+                    rows.add_all([(place, *update.new)])
+
+        with self._watching(note):
+            yield
+        for row in rows:
+            self._checks[row[0]].require(self._engine, row[1:])
+
+    def _raise_for_own_zone(self, text: str, parameters: Any) -> None:
+        """SQLite does not show the row that has failed a check. Find it, since it may pass in the session's zone."""
+        self._space.run("SAVEPOINT unchecked; PRAGMA ignore_check_constraints = ON")
+        try:
+            with suppress(apsw.ConstraintError):
+                self._run(text, parameters)
+        finally:
+            self._space.run("PRAGMA ignore_check_constraints = OFF")
+            self._roll_back_to("unchecked")
 
     # -- referential actions --------
 

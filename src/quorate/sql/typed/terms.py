@@ -13,7 +13,7 @@ from quorate.sql.typed.fast.conditions import day_ranges, shared_tests, with_con
 from quorate.sql.typed.fast.natives import plain
 from quorate.sql.typed.fast.terms import with_fast_form
 from quorate.sql.typed.key_lookups import key_lookups
-from quorate.sql.typed.late_terms import delayed, late_terms
+from quorate.sql.typed.late_terms import delayed, late_terms, needs_protection
 from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import ASCII, ASCII_NAMES, BYTEWISE, Value, coerced, common_name, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
@@ -35,6 +35,8 @@ _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)
 _ENGLISH: Final = re.compile(r"default|unicode|(und|en([-_]\w\w)?)(-x-icu|\.utf-?8)?", re.IGNORECASE)
 # SQLite refuses a tree that is 1,000 deep, and takes a chain of operators for such a tree.
 _CHAIN_LENGTH_MAX: Final = 32
+# `short_circuit` has each operand twice, and so do the levels around it.
+_REPEATED_LENGTH_MAX: Final = 20_000
 
 
 def compile_term(term: Term, scope: Scope) -> Value:
@@ -473,7 +475,9 @@ def _connected(term: Operation, scope: Scope) -> Value:
     """Compile AND or OR. PostgreSQL looks at its constants before it computes anything."""
     operands = _merged(term, scope)
     texts = [_truth(one, scope).sql for one in operands]
-    if not scope.unit.facts.has_for_each_row(operands, Role.EFFECT, scope.level):
+    is_short = len(texts) <= _CHAIN_LENGTH_MAX and sum(map(len, texts)) <= _REPEATED_LENGTH_MAX
+    is_protecting = is_short and needs_protection(operands[1:], scope)
+    if not (is_protecting or scope.unit.facts.has_for_each_row(operands, Role.EFFECT, scope.level)):
         return Value(_chained(term.name, texts), BOOL)
     constants = [text for one, text in zip(operands, texts, strict=True) if _is_given(one)]
     return Value(short_circuit(term.name, constants + texts), BOOL)

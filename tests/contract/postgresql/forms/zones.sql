@@ -16,3 +16,4 @@ SELECT * FROM eastern
 SET TIME ZONE 'Asia/Tokyo'
 SELECT age(current_date - 3), age(current_date - interval '5 hours'), age(date_trunc('day', now())), age(NULL::date)
 RESET TIME ZONE
+SELECT utc_offset::text FROM pg_timezone_names WHERE name IN ('America/Lima', 'Asia/Kolkata') ORDER BY name

@@ -5,7 +5,7 @@ from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
-from tests.contract.postgresql.generator import changes, definitions, effects, forms, queries, routines, spelling
+from tests.contract.postgresql.generator import calls, changes, definitions, effects, forms, queries, routines, spelling
 from tests.contract.postgresql.generator.fragments import ORDERED, listed, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Dice, Relation, Scope
 from tests.contract.postgresql.generator.vocabulary import EXTENSIONS, TYPES
@@ -212,6 +212,12 @@ def _function(scope):
     return [Transaction([Step(definition, Role.TEXT), Step(query)], "COMMIT")]
 
 
+def _call(scope):
+    definition = Step("; ".join(calls.definitions(scope.dice)), Role.TEXT)
+    statement = Step(scope.dice.choice(calls.STATEMENTS))
+    return [Transaction([definition, statement, Step(calls.STATE, Role.CHECK)], "ROLLBACK")]
+
+
 def _block(scope):
     return [Transaction([Step(routines.do_block(scope), Role.TEXT), *_contents(scope), _LOG], "ROLLBACK")]
 
@@ -242,6 +248,7 @@ class Topic(NamedTuple):
     types: tuple = tuple(name for name in TYPES if name not in ("int", "bool", *EXTENSIONS))
     # The first version of PostgreSQL that has its forms.
     version: int = 15
+    refused_share_max: float = 0.03
 
 
 TOPICS = {
@@ -264,6 +271,7 @@ TOPICS = {
     "table-locks": Topic(_table_lock, query_depth=0, index_count=0),
     "analyses": Topic(_analysis, key_share=0.3, index_count=0),
     "functions": Topic(_function, index_count=0),
+    "calls": Topic(_call, query_depth=0, index_count=0, refused_share_max=0.3),
     "blocks": Topic(_block, index_count=0),
     "triggers": Topic(_triggered, index_count=0, trigger_count=3),
     "triggered-cascades": Topic(_triggered, key_share=1, index_count=0, trigger_count=2),

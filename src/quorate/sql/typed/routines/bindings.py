@@ -41,6 +41,8 @@ class Bindings(NamedTuple):
     tables: tuple[RowShape, ...] = ()
     # In an SQL function, a column hides an argument. In PL/pgSQL, such a name is ambiguous.
     prefers_columns: bool = False
+    # The zone for its times in quotes, if that is not the session's. See `with_literals_in`.
+    zone: str | None = None
 
 
 def late_mark(number: int) -> str:

@@ -1,18 +1,19 @@
 """Compiles a statement that has variables, calls stored functions, or fires triggers."""
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from itertools import count
 from typing import Any, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_in
 from quorate.sql.typed.effects import effects_of
+from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relations
 from quorate.sql.typed.routines.bindings import Bindings, WholeRows, add_variables, late_mark, refuse_ambiguous
 from quorate.sql.typed.routines.common_inserts import plan_with_insert
 from quorate.sql.typed.routines.function_calls import EarlyCall, FunctionCalls
-from quorate.sql.typed.routines.row_checks import unseen_checks
 from quorate.sql.typed.routines.write_plans import WritePlan, plan_write, triggers_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope, Unit
@@ -41,7 +42,7 @@ class RoutinePlan(NamedTuple):
 
 def needs_routines(tree: nodes.Query | nodes.Change, catalog: Catalog) -> bool:
     """Return whether a statement of the application calls stored functions or writes its rows one by one."""
-    if isinstance(tree, nodes.Change) and (tree.insert or unseen_checks(tree, catalog)):
+    if isinstance(tree, nodes.Change) and tree.insert:
         return True
     if not catalog.routines:
         return False
@@ -71,11 +72,12 @@ def compile_with_routines(
     scope.unit.functions = calls
     scope.unit.allows_lists = allows_lists and isinstance(tree, nodes.Query)
     effects = effects_of(tree, catalog)
-    compiled = compile_in(scope, tree, effects)
+    with nullcontext() if variables.zone is None else with_literals_in(variables.zone):
+        compiled = compile_in(scope, tree, effects)
     write = None
     if isinstance(tree, nodes.Change) and tree.insert:
         write = plan_with_insert(tree, scope, catalog, marks)
-    elif isinstance(tree, nodes.Change) and (triggers_of(tree, catalog) or unseen_checks(tree, catalog)):
+    elif isinstance(tree, nodes.Change) and triggers_of(tree, catalog):
         if effects.triggers:
             what = f'this write, which fires trigger functions and also "{effects.triggers[0].name}",'
             raise unsupported(what, "give that trigger a function too")

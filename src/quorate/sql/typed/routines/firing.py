@@ -70,7 +70,8 @@ def _search_function(trigger: TriggerDefinition) -> FunctionDefinition:
         text = f"{SEARCH_TRIGGER} runs before each inserted or updated row, with a vector, a configuration and texts"
         raise sql_error("42P17", text)
     vector, configuration, *texts = trigger.arguments
-    document = f"concat_ws(' ', {', '.join(f'new.{quoted(one)}' for one in texts)})"
+    # The semicolon keeps `<` in one text and `>` in the next from forming a tag.
+    document = f"concat_ws(' ; ', {', '.join(f'new.{quoted(one)}' for one in texts)})"
     body = f"BEGIN new.{quoted(vector)} := to_tsvector({literal(configuration)}, {document}); RETURN new; END"
     return FunctionDefinition(SEARCH_TRIGGER, "plpgsql", body, is_for_triggers=True)
 
@@ -123,7 +124,8 @@ def is_due(services: Services, event: TriggerEvent) -> bool:
     if not event.trigger.condition:
         return True
     condition = condition_of(event.trigger)
-    return bool(services.query(condition, *bind(condition, row_variables(event), {}, prefers_columns=False)).rows[0][0])
+    bindings, values = bind(condition, row_variables(event), {}, prefers_columns=False)
+    return bool(services.query(condition, bindings._replace(zone=event.trigger.zone), values).rows[0][0])
 
 
 def fire(services: Services, event: TriggerEvent, tables: Mapping[str, TransitionTable] | None = None) -> Values | None:

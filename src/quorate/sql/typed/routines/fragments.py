@@ -28,8 +28,17 @@ def rewritten(tree: Any, change: Callable[[Any], Any]) -> Any:
     return change(replace(tree, **{one.name: rewritten(getattr(tree, one.name), change) for one in fields(tree)}))
 
 
+def _at_most(limit: nodes.Term | None, count: int) -> nodes.Term:
+    match limit:
+        case None:
+            return nodes.Constant(count)
+        case nodes.Constant(int(own)):
+            return nodes.Constant(min(own, count))
+    return nodes.FunctionCall("least", [limit, nodes.Constant(count)])
+
+
 class Fragment:
-    """A query or a write. A query without a limit may get one, so that it neither computes nor locks unused rows."""
+    """A query or a write. A query may get a lower limit, so that it neither computes nor locks unused rows."""
 
     def __init__(self, text: str, *, row_count_max: int = 0) -> None:
         parser = Parser(text)
@@ -37,8 +46,8 @@ class Fragment:
         self._parameters = list(parser.parameters)
         self.text = text
         self.tree: nodes.Query | nodes.Change = rewritten(parsed, self._with_variables)
-        if row_count_max and isinstance(self.tree, nodes.Query) and self.tree.limit is None:
-            self.tree.limit = nodes.Constant(row_count_max)
+        if row_count_max and isinstance(self.tree, nodes.Query):
+            self.tree.limit = _at_most(self.tree.limit, row_count_max)
             self.text += f" LIMIT {row_count_max}"
         # What it computes, if it is just one expression.
         self.term: nodes.Term | None = None

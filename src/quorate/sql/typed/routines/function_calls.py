@@ -6,6 +6,7 @@ one. So it runs *early*, before a statement that would call it exactly once, or 
 
 import contextlib
 import sqlite3
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -13,23 +14,26 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import read_tables
 from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role
-from quorate.sql.typed.operands import Value, coerced, is_convertible
+from quorate.sql.typed.local_times import with_literals_in
+from quorate.sql.typed.operands import BYTEWISE, Value, coerced, is_convertible
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
 from quorate.sql.typed.routines.state import CALL, DEPTH, PACK
-from quorate.sql.typed.routines.variables import column_for, value_of
+from quorate.sql.typed.routines.variables import column_for, in_collation, value_of
+from quorate.sql.typed.routines.visibility import check_visibility, has_set
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sql.typed.terms import names_one_row
 from quorate.sql.typed.tree_search import children_of, named_tables, walk
+from quorate.sql.typed.volatility import volatility_of_view
 from quorate.sqlcore import folded
-from quorate.sqlvalues import INT4, TEXT, sql_error
+from quorate.sqlvalues import INT4, TEXT, SqlType, sql_error
 
 _ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole column of a plain SELECT"
+_VOID: Final = TypedColumn("", TEXT, announced=SqlType("void"))
 
 
 class EarlyCall(NamedTuple):
@@ -79,10 +83,15 @@ def _certain_calls(tree: object) -> Iterator[nodes.FunctionCall]:
             nodes.Select() as body, [], [], nodes.Constant(1 | 2), None
         ):
             parts = [body]
-        case nodes.Select(items, None, where=None, having=None):
+        case nodes.Select([(nodes.FunctionCall(_, terms) as call, _)], None, where=None, having=None):
+            if not has_set(terms):
+                parts = [call]
+        case nodes.Select(items, None, where=None, having=None) if not has_set(items):
             parts = [items]
         case nodes.Select(origin=nodes.FromItem(nodes.FunctionCall() as call), where=None):
             parts = [call]
+        case nodes.Operation(name, terms) if name == "row" or nodes.Constant(None) in terms:
+            pass  # PostgreSQL may have the result without some of these operands
         case nodes.Operation("and" | "or" | "in", terms) | nodes.FunctionCall("coalesce", terms):
             parts = [terms[:1]]
         case nodes.Operation() | nodes.FunctionCall() | nodes.Cast() | nodes.ValueRows() | list() | tuple():
@@ -98,7 +107,8 @@ def _result_calls(tree: object) -> Iterator[nodes.FunctionCall]:
     match tree:
         case nodes.Query(nodes.Select(items, is_distinct=False, distinct_on=[], group=[]), order=order, offset=None):
             for term, alias in items:
-                if isinstance(term, nodes.FunctionCall):
+                # Beside a set, PostgreSQL calls a function once more than there are rows.
+                if isinstance(term, nodes.FunctionCall) and (has_set(term) or not has_set(items)):
                     own = (term, nodes.Reference("", alias or term.name))
                     if not any(key.term in own or isinstance(key.term, nodes.Constant) for key in order):
                         yield term
@@ -114,8 +124,9 @@ class FunctionCalls:
         self._tree = tree
         self._catalog = catalog
         self._functions = catalog.routines.functions
-        # All by the ids of their nodes.
-        self._marks = {id(one): next(marks) for one in _certain_calls(tree) if self._writes(one)}
+        # All by the ids of their nodes. BETWEEN has one node twice.
+        counts = Counter(id(one) for one in walk(tree) if self._writes(one))
+        self._marks = {id(one): next(marks) for one in _certain_calls(tree) if counts[id(one)] == 1}
         self._early: dict[int, EarlyCall] = {}
         self._late = {id(one): one for one in _result_calls(tree) if self._writes(one) and id(one) not in self._marks}
 
@@ -136,10 +147,18 @@ class FunctionCalls:
             return Value(f"{DEPTH}({', '.join(one.sql for one in given)})", INT4)
         self.is_used = True
         function = self._functions[folded(call.name)]
-        arguments = "".join(f", {one.sql}" for one in self._arguments(function, given, scope))
+        # A function takes the collation of its arguments. That is passed before them.
+        collation = next((one.collation for one in given if one.collation in BYTEWISE), "")
+        texts = [literal(collation), *(one.sql for one in self._arguments(function, given, scope))]
+        arguments = "".join(f", {one}" for one in texts)
         reach = self._reach(function)
         self.tables |= reach.tables
-        result = column_for(function.result, self._catalog) if function.result else TypedColumn("", TEXT)
+        result = _VOID
+        if function.result:
+            result = in_collation(column_for(function.result, self._catalog), collation)
+        runs_first = id(call) in self._marks and _common_read(self._tree)
+        if isinstance(self._tree, nodes.Change) and not runs_first:
+            check_visibility(self._tree, call, function, scope, self._catalog)
         if id(call) in self._marks:
             self._early[id(call)] = EarlyCall(function, f"SELECT 0{arguments}")
             return value_of(result, self._marks[id(call)])
@@ -148,9 +167,8 @@ class FunctionCalls:
             return value_of(result, "").renamed(f"{PACK}({name}{arguments})")
         if reach.writes:
             raise unsupported(f"a call of {function.name}(), which writes or locks, in this place", _ADVICE)
-        if reach.volatility:
-            scope.unit.facts.note_mark(call, Mark(reach.volatility, scope.level))
-        self._check_visibility(call, function, scope)
+        if volatility := self._volatility(function, reach):
+            scope.unit.facts.note_mark(call, Mark(volatility, scope.level))
         return value_of(result, f"{CALL}({name}, {_mention(reach.tables, scope)}{arguments})")
 
     def _arguments(self, function: FunctionDefinition, given: list[Value], scope: Scope) -> list[Value]:
@@ -163,27 +181,23 @@ class FunctionCalls:
             types = ", ".join(one.type.name for one in given)
             wanted = ", ".join(one.type.name for one in columns)
             raise sql_error("42883", f"function {function.name}({types}) does not exist; it takes ({wanted})")
-        defaults = [Scope(scope.unit).value(Parser(one.default).expression()) for one in omitted]
+        defaults = []
+        with with_literals_in(function.zone):
+            for one, column in zip(omitted, columns[len(given) :], strict=True):
+                default = Scope(scope.unit).value(Parser(one.default).expression())
+                defaults.append(coerced(default, column.type, "assignment"))
         pairs = list(zip(given + defaults, columns, strict=True))
         for value, column in pairs:
             check_labels([value_of(column, "NULL"), value], scope.unit)
         return [coerced(value, column.type, "assignment") for value, column in pairs]
 
-    def _check_visibility(self, call: nodes.FunctionCall, function: FunctionDefinition, scope: Scope) -> None:
-        """A volatile function sees the rows that its statement has written so far. Here it would see none of them."""
-        change = self._tree
-        if not isinstance(change, nodes.Change):
-            return
-        if folded(str(change.target.origin)) not in read_tables(self._reach(function).tables, [], self._catalog):
-            return
-        what = f"a call of {function.name}(), which reads the changed table,"
-        if any(one is call for one in walk([change.returning, change.conflicts])):
-            raise unsupported(f"{what} in RETURNING or ON CONFLICT", "call it in a statement of its own")
-        match change.rows:
-            case nodes.Query(nodes.ValueRows([_]) | nodes.Select(origin=None)):
-                return
-        if function.volatility == "volatile" and not (change.where and names_one_row(change.where, scope)):
-            raise unsupported(f"{what} in a write of several rows", "declare it STABLE, or write one row at a time")
+    def _volatility(self, function: FunctionDefinition, reach: Reach) -> Role:
+        roles = reach.volatility
+        for relation in filter(None, map(self._catalog.relation, reach.tables)):
+            roles |= volatility_of_view(relation, self._catalog)
+        if reach.has_raise and function.volatility == "volatile":
+            roles |= Role.EFFECT
+        return roles
 
     def early_calls(self, scope: Scope) -> list[EarlyCall]:
         """Return them after the compilation. Nothing else in the statement may depend on when they run."""
@@ -197,7 +211,10 @@ class FunctionCalls:
             elif self._marks and isinstance(node, nodes.FromItem) and node is not getattr(self._tree, "target", None):
                 tables.add(folded(str(node.origin)))
         has_effects = any(scope.unit.facts.is_marked(one, Role.EFFECT) for one in others)
-        if has_effects or read_tables(tables, [], self._catalog):
+        # With EXECUTE, a stable function also runs early or late. It must not see what another one has written.
+        called = [self._functions[folded(one.name)] for one in walk(self._tree) if self._writes(one)]
+        is_mixed = len({one.volatility == "volatile" for one in called}) > 1
+        if has_effects or is_mixed or read_tables(tables, [], self._catalog):
             raise unsupported("a function that writes beside a query or another effect", "use two statements")
         condition = self._early_condition(scope)
         calls = [self._early[key] for key in self._marks]

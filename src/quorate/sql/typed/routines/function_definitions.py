@@ -1,10 +1,14 @@
 """Creates, alters and drops functions."""
 
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.sql.typed.calls import is_built_in
+from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.checks import check_function, check_trigger
 from quorate.sql.typed.routines.firing import condition_of
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
@@ -77,7 +81,7 @@ def _with_option(function: FunctionDefinition, parser: DefinitionParser) -> Func
 
 
 def _read_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition:
-    function = FunctionDefinition(parser.table_name(), arguments=_arguments(editor, parser))
+    function = FunctionDefinition(parser.table_name(), arguments=_arguments(editor, parser), zone=ZONE.get())
     parser.expect("returns")
     if word := parser.take("setof", "table", "event_trigger"):
         raise unsupported(f"RETURNS {word.upper()}", "use a view, or return an array or jsonb")
@@ -93,7 +97,8 @@ def _read_function(editor: Editor, parser: DefinitionParser) -> FunctionDefiniti
         elif parser.take("return"):
             start = parser.place
             parser.expression()
-            function = replace(function, body=f"SELECT {parser.source(start)}", language=function.language or "sql")
+            body = f"SELECT {parser.source(start)}"
+            function = replace(function, body=body, language=function.language or "sql", is_bound=True)
         else:
             function = _with_option(function, parser)
     if not function.language:
@@ -190,6 +195,27 @@ def _renamed(editor: Editor, function: FunctionDefinition, name: str) -> Functio
         if trigger.function == folded(function.name):
             store_trigger(editor, replace(trigger, function=folded(name)))
     return replace(function, name=name)
+
+
+def _broken_functions(editor: Editor) -> list[str]:
+    names = []
+    for function in editor.catalog.routines.functions.values():
+        if function.is_bound:
+            try:
+                check_function(editor, function)
+            except (sqlite3.ProgrammingError, sqlite3.DataError, sqlite3.NotSupportedError):
+                names.append(function.name)
+    return names
+
+
+@contextmanager
+def keeping_bound_names(editor: Editor) -> Iterator[None]:
+    """Refuse to rename what a body after RETURN uses. In PostgreSQL it follows; here it would find a later namesake."""
+    earlier = _broken_functions(editor)
+    yield
+    for name in _broken_functions(editor):
+        if name not in earlier:
+            raise unsupported(f"renaming what the function {name} uses after RETURN", "drop that first")
 
 
 def comment_on_function(editor: Editor, parser: DefinitionParser) -> None:

@@ -26,11 +26,13 @@ from quorate.sql.typed.routines.variables import (
     RowVariable,
     TransitionTable,
     Variables,
+    as_announced,
     chosen_variable,
+    in_collation,
     new_variable,
 )
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, sql_error
+from quorate.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
 
 _ELEMENTS: Final = Fragment("SELECT unnest($1)")
 
@@ -44,7 +46,9 @@ class Interpreter:
         function: FunctionDefinition,
         variables: Variables,
         tables: Mapping[str, TransitionTable] | None = None,
+        collation: str = "",
     ) -> None:
+        self._collation = collation
         self._services = services
         self._function = function
         self._found = Cell.of(BOOL, 0)
@@ -97,11 +101,19 @@ class Interpreter:
     # -- values --------
 
     def _query(self, fragment: Fragment, variables: Variables | None = None) -> FragmentResult:
-        if fragment.needs_locks:
+        if fragment.needs_locks or (self._function.volatility != "volatile" and self._calls_writer(fragment)):
             self._require_volatile()
         visible = self._variables if variables is None else variables
-        bound = bind(fragment, visible, self._tables, prefers_columns=self._function.language == "sql")
-        return self._services.query(fragment, *bound)
+        bindings, values = bind(fragment, visible, self._tables, prefers_columns=self._function.language == "sql")
+        if self._function.is_bound:
+            bindings = bindings._replace(zone=self._function.zone)
+        return self._services.query(fragment, bindings, values)
+
+    def _calls_writer(self, fragment: Fragment) -> bool:
+        """In PostgreSQL, the later queries of a stable function would not see that write."""
+        routines = self._services.catalog().routines
+        called = (routines.functions[name] for name in fragment.calls & routines.functions.keys())
+        return any(reach_of(program_of(one), routines).changes for one in called)
 
     def _require_volatile(self) -> None:
         if self._function.volatility != "volatile":
@@ -146,11 +158,14 @@ class Interpreter:
                 raise unsupported("this assignment to a row", "assign another row, or use SELECT INTO")
             value = RowVariable.of((one.column for one in target.cells.values()), None)
         if target.is_record:
-            target.cells = {name: Cell(one.column, one.value) for name, one in value.cells.items()}
+            target.cells = {name: Cell(as_announced(one.column), one.value) for name, one in value.cells.items()}
         else:
             given = iter(value.cells.values())
-            for cell in target.cells.values():
-                cell.value = self._services.converted(next(given, Cell(cell.column)), cell.column)
+            cells = target.cells.values()
+            # If one conversion fails, no field changes.
+            values = [self._services.converted(next(given, Cell(one.column)), one.column) for one in cells]
+            for cell, converted in zip(cells, values, strict=True):
+                cell.value = converted
         target.is_null = value.is_null
 
     def _store_into(self, places: list[program.Place], columns: list[TypedColumn], values: Sequence[Any]) -> None:
@@ -177,6 +192,7 @@ class Interpreter:
                 value = None if one.value is None else self._value(one.value)
                 variable = new_variable(one.type, self._services.catalog(), self._variables)
                 if isinstance(variable, Cell):
+                    variable.column = in_collation(variable.column, self._collation)
                     variable.is_required = one.is_required
                 self._variables[one.name] = variable
                 if value is not None:
@@ -193,7 +209,9 @@ class Interpreter:
         except (sqlite3.Error, apsw.Error) as cause:
             error = services.site.translated(cause)
             code = getattr(error, "sqlstate", None) or ""
-            # PostgreSQL may have that function or syntax, so OTHERS must not hide that it is missing here.
+            # PostgreSQL may have that function, syntax or value, so a handler must not hide that it is missing here.
+            if is_uncertain(error) and any(is_caught(code, one) for own in block.handlers for one in own.codes):
+                raise unsupported(f"handling an error that PostgreSQL may not have ({error})") from cause
             may_be_ours = isinstance(cause, apsw.SQLError) or str(error).startswith("syntax error at")
             for handler in block.handlers:
                 if any(is_caught(code, one) for one in handler.codes if one or not may_be_ours):

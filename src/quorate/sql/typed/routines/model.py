@@ -43,6 +43,10 @@ class FunctionDefinition(Part, frozen=True):
     cost: int = DEFAULT_COST
     search_path: tuple[str, ...] = ()
     comment: str = ""
+    # Whether the body follows RETURN. PostgreSQL reads such a body, and the defaults, when they are defined.
+    is_bound: bool = False
+    # The time zone at that moment, as `ZONE` has it.
+    zone: str = ""
 
 
 class TriggerDefinition(Part, frozen=True):
@@ -71,6 +75,8 @@ class TriggerDefinition(Part, frozen=True):
     comment: str = ""
     # A part of the names of its guards. It never changes.
     key: str = ""
+    # The time zone in which its condition was defined, as `ZONE` has it.
+    zone: str = ""
 
     @property
     def is_enabled(self) -> bool:

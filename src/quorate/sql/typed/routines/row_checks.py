@@ -1,4 +1,4 @@
-"""The checks that SQLite would not evaluate as PostgreSQL does. A write with such a check tests each row by itself.
+"""The checks that SQLite would not evaluate as PostgreSQL does. A write tests its rows for these itself.
 
 The stored text of a check has the time zone of its definition, but PostgreSQL takes that of the session. And SQLite
 skips a check whose columns an update does not set, although an old row may violate one that is NOT VALID.
@@ -12,7 +12,7 @@ from typing import NamedTuple
 import apsw
 
 from quorate.sql.typed import nodes
-from quorate.sql.typed.effects import effects_of
+from quorate.sql.typed.effects import effects_of, updated_columns
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import relation_of
@@ -32,6 +32,7 @@ class RowCheck(NamedTuple):
     name: str
     # It takes a row, and gives whether that fails in this session, and whether it fails the stored text.
     query: str
+    depends_on_zone: bool
 
     def require(self, engine: apsw.Connection, row: Values) -> None:
         """Raise an error unless a row may be written."""
@@ -80,12 +81,20 @@ def _has_triggers(table: TableDefinition, catalog: Catalog) -> bool:
 
 
 def unseen_checks(change: nodes.Change, catalog: Catalog) -> list[RowCheck]:
-    """Return those for a write. If it uses what only SQLite has, SQLite's rules apply."""
-    table = catalog.describe(str(change.target.origin))
-    if table is None or change.verb == "delete" or change.target.schema not in ("", "main", "temp"):
+    """Return those for a write and its actions. If it uses what only SQLite has, SQLite's rules apply."""
+    if change.resolution or change.target.schema not in ("", "main", "temp"):
         return []
-    assignments = [*change.assignments, *(pair for one in change.conflicts for pair in one.assignments)]
-    updated = {folded(name) for names, _ in assignments for name in names}
+    checks = [one for name, updated in updated_columns(change, catalog) for one in checks_of(name, updated, catalog)]
+    if checks and effects_of(change, catalog).triggers:
+        return []
+    return list(dict.fromkeys(checks))
+
+
+def checks_of(name: str, updated: frozenset[str], catalog: Catalog) -> list[RowCheck]:
+    """Return those for an update of some columns of a table; without any, for an insert."""
+    table = catalog.describe(name)
+    if table is None or table.stored or any(one.stored.is_virtual for one in table.columns):
+        return []
     checks = []
     for one in table.constraints:
         if one.check and one.is_typed:
@@ -93,10 +102,7 @@ def unseen_checks(change: nodes.Change, catalog: Catalog) -> list[RowCheck]:
             is_skipped = bool(updated) and updated.isdisjoint(map(folded, one.columns))
             if local != one.stored or (is_skipped and not one.is_valid):
                 query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({_given_row(table)})"
-                checks.append(RowCheck(table.name, one.name, query))
-    has_virtual_column = any(one.stored.is_virtual for one in table.columns)
-    if checks and (change.resolution or table.stored or has_virtual_column or effects_of(change, catalog).triggers):
-        return []
+                checks.append(RowCheck(table.name, one.name, query, depends_on_zone=local != one.stored))
     return checks
 
 

@@ -16,7 +16,7 @@ from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.row_writes import run_query, transaction_of
 from quorate.sql.typed.routines.site import RoutineSite, Services
 from quorate.sql.typed.routines.triggered_writes import TriggerQueue
-from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for
+from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for, in_collation
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import folded
@@ -24,10 +24,11 @@ from quorate.sqlvalues import sql_error
 
 
 def argument_variables(
-    function: FunctionDefinition, values: Iterable[Any], catalog: Catalog
+    function: FunctionDefinition, values: Iterable[Any], catalog: Catalog, collation: str = ""
 ) -> dict[str, Cell | RowVariable]:
     """Return the arguments by their numbers, by their names, and as fields of the name of the function."""
-    cells = [Cell(column_for(one, catalog), value) for one, value in zip(function.arguments, values, strict=False)]
+    columns = (in_collation(column_for(one, catalog), collation) for one in function.arguments)
+    cells = list(map(Cell, columns, values))
     named = {folded(one.column.name): one for one in cells if one.column.name}
     numbered = {f"${number}": one for number, one in enumerate(cells, 1)}
     return {folded(function.name): RowVariable(named, is_label=True), **named, **numbered}
@@ -40,7 +41,7 @@ class RoutineRuntime:
         self._site = site
         self._services = Services(site)
 
-    def call(self, name: str, arguments: Sequence[Any]) -> Any:
+    def call(self, name: str, collation: str, *arguments: Any) -> Any:
         """Return the result of a function with a folded name."""
         catalog = self._services.catalog()
         function = catalog.routines.functions.get(name)
@@ -48,7 +49,8 @@ class RoutineRuntime:
             raise sql_error("42883", f"function {name} does not exist")
         if function.is_strict and None in arguments:
             return None
-        result = Interpreter(self._services, function, argument_variables(function, arguments, catalog)).run()
+        variables = argument_variables(function, arguments, catalog, collation)
+        result = Interpreter(self._services, function, variables, collation=collation).run()
         if function.result is None or result is None:
             return None if function.language == "sql" else ""
         return self._services.converted(result, column_for(function.result, catalog))
@@ -86,7 +88,7 @@ class RoutineRuntime:
                 raise SchemaChangedError
             for function, query in plan.early_calls:
                 if needed := run_query(services, query, values, reads_tables=plan.reads_content):
-                    values.append(self.call(folded(function.name), needed[0][1:]))
+                    values.append(self.call(folded(function.name), *needed[0][1:]))
                 else:
                     values.append(None)
             if plan.write is not None:
@@ -97,8 +99,7 @@ class RoutineRuntime:
             services.space.expected_schema = None
             for row in rows:
                 for place in plan.late_places:
-                    name, *arguments = msgpack.decode(row[place])
-                    row[place] = self.call(name, arguments)
+                    row[place] = self.call(*msgpack.decode(row[place]))
             return outcome._replace(rows=list(map(tuple, rows)))
 
     def fire_deferred(self, *, is_commit: bool) -> None:

@@ -70,7 +70,7 @@ class RoutineState:
                 handler(notice)
 
     def _call(self, name: str, _tables: object, *arguments: Any) -> Any:
-        return self.runtime().call(name, arguments)
+        return self.runtime().call(name, *arguments)
 
     def runtime(self) -> Any:
         """Return a `RoutineRuntime` of the connection that has used one last."""

@@ -5,6 +5,7 @@ from itertools import count
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.checks import check_trigger
 from quorate.sql.typed.routines.firing import condition_of, pending_kinds
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, ROW_EVENTS, TriggerDefinition
@@ -66,7 +67,7 @@ def _read_events(parser: DefinitionParser) -> TriggerDefinition:
         if events[-1] == "update" and parser.take("of"):
             columns = parser.listed(parser.name)
     parser.expect("on")
-    return TriggerDefinition(name, parser.table_name(), timing, tuple(events), tuple(columns))
+    return TriggerDefinition(name, parser.table_name(), timing, tuple(events), tuple(columns), zone=ZONE.get())
 
 
 def _read_trigger(parser: DefinitionParser, *, is_constraint: bool) -> TriggerDefinition:

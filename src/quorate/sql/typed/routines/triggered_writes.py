@@ -17,11 +17,13 @@ from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsBy
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
 from quorate.sql.typed.routines.firing import EventKind, TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
 from quorate.sql.typed.routines.model import TriggerDefinition
+from quorate.sql.typed.routines.row_checks import checks_of
 from quorate.sql.typed.routines.row_writes import (
     RowSteps,
     WrittenRow,
@@ -164,7 +166,9 @@ class TriggerQueue:
             "set default": [child.columns[name].default for name in names],
         }
         query = f"SELECT {ROWID}, *, {', '.join(values[action])} {_children(link)} FOR NO KEY UPDATE"
-        return WritePlan(child, "update", query, names)
+        with in_zone(self.services.companion.settings.time_zone):
+            checks = checks_of(child.name, frozenset(names), self.schema.catalog)
+        return WritePlan(child, "update", query, names, checks=checks)
 
     def _check(self, link: KeyLink, values: Values) -> None:
         if self.services.space.is_immediate(link.key):

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.operands import Value, assigned, template_of
+from quorate.sql.typed.operands import EQUALITIES, Value, assigned, template_of
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import literal, unsupported
@@ -51,6 +52,8 @@ class RowVariable:
         for place, column in enumerate(columns):
             name = folded(column.name)
             if name in cells:
+                if cells[name].column.name != column.name:
+                    raise unsupported(f'a record with two fields "{name}" that differ only in case', "rename one")
                 name += f" {place}"
             cells[name] = Cell(column, None if values is None else values[place])
         return cls(cells, is_null=values is None)
@@ -91,7 +94,28 @@ def value_of(column: TypedColumn, sql: str) -> Value:
         sql = f"CAST({sql} AS REAL)"
     if column.form is not None:
         sql = column.form.read.format(sql)
-    return Value(sql, column.type, collation=column.collation, name=column.name, is_varchar=column.is_varchar)
+    return Value(
+        sql,
+        column.type,
+        collation=column.collation,
+        name=column.name,
+        is_varchar=column.is_varchar,
+        announced=column.announced,
+    )
+
+
+def as_announced(column: TypedColumn) -> TypedColumn:
+    """Return a column of a result without a length or scale that only the compiler keeps, as after `max`."""
+    if column.announced and not column.announced.modifiers:
+        return column._replace(type=SqlType(column.type.name))
+    return column
+
+
+def in_collation(column: TypedColumn, collation: str) -> TypedColumn:
+    """Return a type with some collation, if it is text with the default one."""
+    if collation and not column.collation and column.type.element.name in EQUALITIES:
+        return column._replace(collation=collation)
+    return column
 
 
 @lru_cache(4096)
@@ -132,7 +156,14 @@ def read_type(parser: DefinitionParser, catalog: Catalog) -> ColumnDefinition:
     if (column := table.column(name := parser.name())) is None:
         raise sql_error("42703", f'column "{name}" of relation "{table.name}" does not exist')
     parser.expect("% type")
-    return ColumnDefinition("", column.type, is_varchar=column.is_varchar, enum=column.enum)
+    return ColumnDefinition(
+        "",
+        column.type,
+        is_varchar=column.is_varchar,
+        enum=column.enum,
+        collation=column.collation,
+        is_bytewise=column.is_bytewise,
+    )
 
 
 def without_modifiers(declared: ColumnDefinition) -> ColumnDefinition:
@@ -168,4 +199,7 @@ def new_variable(type_text: str, catalog: Catalog, visible: Variables) -> Cell |
         assert relation is not None, "the table exists"
         return RowVariable.of(relation.columns.values(), None)
     parser.expect_end()
-    return Cell(catalog.routines.types.setdefault(type_text, column_for(declared, catalog)))
+    column = column_for(declared, catalog)
+    if declared.is_bytewise:
+        column = in_collation(column, typed_column(declared).collation)
+    return Cell(catalog.routines.types.setdefault(type_text, column))

@@ -21,6 +21,7 @@ from quorate.sql.typed.routines.model import TriggerDefinition
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
 from quorate.sql.typed.routines.variables import value_of
+from quorate.sql.typed.routines.visibility import check_stable_triggers
 from quorate.sql.typed.row_notes import NOTE_MATCH
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import UNLIMITED, Scope
@@ -75,6 +76,7 @@ def triggers_of(change: nodes.Change, catalog: Catalog) -> list[TriggerDefinitio
 def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iterator[str]) -> WritePlan:
     """Compile a write, which the compiler has already accepted as a whole."""
     _check_late_reads(change, catalog)
+    check_stable_triggers(change, triggers_of(change, catalog), catalog)
     table, name = stored_table(change.target, outer)
     seen_count = len(outer.unit.tables)
     prefix, outer = compile_common(change.common, outer)
@@ -85,7 +87,8 @@ def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iter
     early_count = len(scope.unit.tables)
     returning, carried = _returning(change, table, scope, marks)
     reads_late = len(scope.unit.tables) > early_count
-    plan = WritePlan(table, change.verb, "", returning=returning, alias=alias, checks=unseen_checks(change, catalog))
+    checks = [one for one in unseen_checks(change, catalog) if one.table == table.name]
+    plan = WritePlan(table, change.verb, "", returning=returning, alias=alias, checks=checks)
     target = f"{name} AS {quoted(alias)}"
     if change.verb == "insert":
         plan = plan._replace(source=prefix + _whole_new_rows(change, table, outer), width=len(table.columns))

@@ -1,6 +1,7 @@
 """Runs CREATE, ALTER, DROP, TRUNCATE, REFRESH, COMMENT and SET CONSTRAINTS for a typed connection."""
 
 import sqlite3
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
@@ -47,7 +48,8 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     runners = {**_OF_ROUTINES, **runners}
     editor = Editor(site, text)
     verb = parser.expect(*runners)
-    runners[verb](editor, parser)
+    with function_definitions.keeping_bound_names(editor) if "rename" in parser.words else nullcontext():
+        runners[verb](editor, parser)
     parser.expect_end()
     if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger
         indexes.remove_lookups_from_triggers(editor)

@@ -117,7 +117,7 @@ class Editor:
             return self.guarded(lambda: self.engine.execute(sql, parameters, can_cache=False).fetchall())
         except apsw.SQLError as error:
             if str(error).startswith("no such function"):
-                self._refuse_stored_functions(sql)
+                self.refuse_stored_functions(sql)
             raise
 
     def run(self, sql: str, parameters: Any = (), edited: Iterable[str] = ()) -> list[Any]:
@@ -248,7 +248,7 @@ class Editor:
 
     def storable(self, definition: str) -> str:
         """Return a definition, unless other clients of this database may lack its functions or collations."""
-        self._refuse_stored_functions(definition)
+        self.refuse_stored_functions(definition)
         if form := form_of_format_3(definition):
             self.require_format_3(form)
         if self.has_library and not any(name in definition for name in UNSTORABLE):
@@ -262,7 +262,8 @@ class Editor:
                 raise _needs_upgrade(word)
         return definition
 
-    def _refuse_stored_functions(self, definition: str) -> None:
+    def refuse_stored_functions(self, definition: str) -> None:
+        """Raise an error if a compiled definition calls one."""
         functions = self.catalog.routines.functions
         tokens = Tokens(definition if functions else "")
         for place in range(1, len(tokens)):

@@ -166,12 +166,16 @@ def _orders_with(enum: NamedDefinition, place: int) -> tuple[float, ...]:
 def _require_unused(editor: Editor, name: str, label: str) -> None:
     """Refuse to rename a label that an expression has as a literal, which would keep the old text."""
     users = _casting_to(editor, name)
+    routines = editor.catalog.routines
+    sources = [own.default for one in routines.functions.values() for own in one.arguments if own.enum == name]
     texts = []
     for table in map(editor.find, dict(_columns(editor, "type", name))):
         users += users_of(editor, table.name)
         texts += [one.stored for one in table.constraints if one.check]
         texts += [one.stored.generated for one in table.columns]
         texts += [one.sql for one in editor.catalog.attached(table.name, "index")]
+        sources += [one.condition for one in routines.on_table(table.name)]
+    texts += [literal(one) for source in sources for one in _strings(source)]
     for entry in users:
         if entry.kind == "view":  # the loop also visits these
             users.extend(one for one in users_of(editor, entry.name) if one not in users)
@@ -180,7 +184,7 @@ def _require_unused(editor: Editor, name: str, label: str) -> None:
         texts += map(literal, _strings(user.query)) if user.is_typed else [entry.sql]
     if any(_has_label(token.strip(), label) for text in texts for token in Tokens(text).texts):
         raise unsupported(
-            f"renaming the label {literal(label)}, which a check, generated column, index, view or trigger has,"
+            f"renaming the label {literal(label)}, which a check, column, index, view, function or trigger has,"
         )
 
 

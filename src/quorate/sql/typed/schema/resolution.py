@@ -85,6 +85,7 @@ def with_compiled_values(editor: Editor, table: TableDefinition, column: ColumnD
         default = compile_expression(
             column.default, Relation("", {}, enum_types={column.enum: column.labels}), target=typed_column(column)
         ).sql
+        editor.refuse_stored_functions(f"({default})")  # SQLite would compute its own function of that name
         default = _constant(editor, _without_query(default)) or f"({default})"
         row = f"(SELECT {default} AS {quoted(column.name)})"
         if column.enum and editor.query(f"SELECT 1 FROM {row} WHERE NOT ({type_check(column)})"):

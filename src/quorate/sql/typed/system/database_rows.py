@@ -3,7 +3,7 @@
 import zoneinfo
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cache
 from typing import Final
 
@@ -16,7 +16,7 @@ from quorate.sql.typed.system.objects import COLLATIONS, DEFAULT_COLLATION, NAME
 from quorate.sql.typed.system.relation_rows import comment_row, storage_of
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows
 from quorate.sql.typed.type_oids import PG_TYPES, OidKind, PgType, assigned_oids
-from quorate.sqlvalues import VECTOR_TYPES, alias_form, library
+from quorate.sqlvalues import VECTOR_TYPES, alias_form, intervals
 
 # The version in PostgreSQL 15, and the comment.
 _EXTENSIONS: Final = {
@@ -192,10 +192,11 @@ def _time_zones(snapshot: CatalogSnapshot) -> Iterator[Row]:
     now_s = snapshot.session.store.pages.db.executor.env.clock.wall_ns() // SECOND
     for name in sorted(zoneinfo.available_timezones()):
         now = datetime.fromtimestamp(now_s, zoneinfo.ZoneInfo(name))
+        offset = now.utcoffset() or timedelta()
         yield {
             "name": name,
             "abbrev": now.tzname(),
-            "utc_offset": library.encode(now.utcoffset()),
+            "utc_offset": str(intervals.Interval(0, 0, offset // intervals.MICROSECOND)),
             "is_dst": bool(now.dst()),
         }
 
