@@ -14,7 +14,7 @@ from quorate.sqlvalues.intervals import HOUR_US, MINUTE_US, SECOND_US, read_inte
 from quorate.sqlvalues.signatures import declare, function
 from quorate.sqlvalues.time_fields import DAY_FIELDS
 from quorate.sqlvalues.times import INFINITIES, MONTH_NUMBERS, MONTHS, STAMPS, read_moment, time_us
-from quorate.sqlvalues.types import sql_error
+from quorate.sqlvalues.types import sql_error, uncertain
 from quorate.sqlvalues.zones import zone_named
 
 _DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
@@ -163,7 +163,8 @@ def _read_fields(text: str, picture: str) -> dict[str, str]:
     else:
         if not text[offset : offset + 1].isdigit():
             return fields
-    raise sql_error("22007", f'"{text:.200}" does not have the format "{picture:.200}"')
+    error = sql_error("22007", f'"{text:.200}" does not have the format "{picture:.200}"')
+    raise uncertain(error) if any(map(str.isdigit, text)) else error  # PostgreSQL allows other separators
 
 
 def _require_agreement(fields: dict[str, str]) -> None:

@@ -487,6 +487,7 @@ SELECT works($$date 'soon'$$), works($$date '2030-02-30'$$), works($$date '2030-
 ?SELECT works($$date '0044-03-15 BC'$$)
 ?SELECT works($$inet '10.0.0.1' + 1$$)
 ?SELECT works($$current_setting('wal_level')$$)
+?SELECT works($$to_date('2030 01 02', 'YYYYMMDD')$$)
 ?SELECT works('xmin FROM item')
 CREATE FUNCTION undone() RETURNS text LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('app.k', 'x', true); RAISE 'no'; EXCEPTION WHEN OTHERS THEN RETURN current_setting('app.k'); END $$
 SELECT undone()

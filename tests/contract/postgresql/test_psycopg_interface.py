@@ -62,6 +62,13 @@ def unregistered_arrays(conn):
 
 
 @case
+def types_of_results(conn):
+    conn.execute("CREATE FUNCTION idle() RETURNS void LANGUAGE sql AS 'SELECT 1'")
+    cursor = conn.execute("SELECT idle(), ARRAY(SELECT name FROM t), format_type('varchar'::regtype, 0)")
+    yield [one.type_code for one in cursor.description], cursor.fetchall(), conn.rollback()
+
+
+@case
 def placeholders(conn):
     for text, params in [
         ("SELECT %(a)s + %(a)s, 7 %% 4, '%%'", {"a": 1, "unused": object()}),

@@ -13,6 +13,7 @@ ZONE: Final = ContextVar("zone", default="")
 ZONE_OF_LITERALS: Final = ContextVar[str]("zone of literals")
 _OF_OFFSET: Final = {"'timezone'": "{}", "'timezone_hour'": "({} / 3600)", "'timezone_minute'": "({} / 60 % 60)"}
 _INSTANT: Final = "timestamptz"
+_TEXTS: Final = ("text", "bpchar", "citext", "name")
 
 
 @contextmanager
@@ -46,10 +47,10 @@ def local_cast(template: str, source: SqlType, target: SqlType) -> str:
         return template.format(f"pg_zone_shift({{0}}, {zone}, 1)")
     if after == _INSTANT and before in ("timestamp", "date"):
         return f"pg_zone_shift({template}, {zone}, 0)"
-    if after == _INSTANT and before in ("unknown", "text", "bpchar"):
+    if after == _INSTANT and before in ("unknown", *_TEXTS):
         text = _text_like(target)
         return _cast(text, target).format(f"pg_zone_read({_cast(source, text)}, {zone})")
-    if before == _INSTANT and after in ("text", "bpchar"):
+    if before == _INSTANT and after in _TEXTS:
         return _cast(_text_like(source), target).format(f"pg_zone_show({{0}}, {zone})")
     return template
 

@@ -23,7 +23,7 @@ from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines, needs_routines
-from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks, with_checked_columns
+from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
@@ -239,8 +239,6 @@ class TypedSchema:
     ) -> tuple[Compiled, RoutinePlan | None]:
         """Compile a statement."""
         tree = parsed.tree
-        if isinstance(tree, nodes.Change):
-            tree = with_checked_columns(tree, self.catalog)
         routines = None
         if parsed.bindings is not None or needs_routines(tree, self.catalog):
             compiled, routines = compile_with_routines(

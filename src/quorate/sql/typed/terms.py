@@ -285,6 +285,7 @@ def _subquery(term: nodes.Subquery, scope: Scope) -> Value:
             is_nullable=False,
             collation=array.collation,
             name="array",
+            announced=array.announced,
         )
     return column.renamed(f"({at_most_one(rows).text()})")._replace(is_nullable=True)
 

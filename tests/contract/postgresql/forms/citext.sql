@@ -36,3 +36,6 @@ SELECT id FROM person WHERE nick = 'bob'
 !CREATE UNIQUE INDEX ON person ((nick::citext))
 CREATE VIEW mails AS SELECT mail, nick::citext FROM person
 SELECT mail FROM mails WHERE nick = 'boB' AND mail <> 'E'
+SET TIME ZONE 'Asia/Tokyo'
+SELECT at::citext, at::name, ARRAY[at]::citext[]::text, '2030-01-01'::citext::timestamptz = at FROM (SELECT timestamptz '2030-01-01' AS at) s
+RESET TIME ZONE

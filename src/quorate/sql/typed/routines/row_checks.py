@@ -5,7 +5,6 @@ skips a check whose columns an update does not set, although an old row may viol
 """
 
 import sqlite3
-from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,11 +16,10 @@ from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.errors import violation
-from quorate.sql.typed.schema.index_texts import HELPER, condition_sql
+from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import named_tables
 from quorate.sqlcore import Values, folded, quoted
 
 
@@ -43,41 +41,6 @@ class RowCheck(NamedTuple):
         if fails_as_stored:
             what = f'a row that violates the check "{self.name}" only in the time zone of its definition'
             raise unsupported(what, "write AT TIME ZONE in the check")
-
-
-def with_checked_columns(change: nodes.Change, catalog: Catalog) -> nodes.Change:
-    """Make SQLite evaluate the checks that are NOT VALID, by setting their columns to their own values.
-
-    This is for a write with a subquery in RETURNING or ON CONFLICT, which cannot always run row by row. It would fire
-    the triggers on UPDATE OF those columns, so a table with triggers is left out.
-    """
-    table = catalog.describe(str(change.target.origin))
-    if table is None or not named_tables([change.returning, change.conflicts]):
-        return change
-    checked = {folded(name) for one in table.constraints if one.check and not one.is_valid for name in one.columns}
-    if not checked or not unseen_checks(change, catalog) or _has_triggers(table, catalog):
-        return change
-    names = [one.name for one in table.columns if folded(one.name) in checked and not (one.generated or one.identity)]
-    alias = change.target.alias or table.name
-
-    def extended(assignments: nodes.Assignments) -> nodes.Assignments:
-        updated = {folded(name) for targets, _ in assignments for name in targets}
-        if not updated:
-            return assignments
-        return [
-            *assignments,
-            *(([name], nodes.Reference(alias, name)) for name in names if folded(name) not in updated),
-        ]
-
-    conflicts = [replace(one, assignments=extended(one.assignments)) for one in change.conflicts]
-    return replace(change, assignments=extended(change.assignments), conflicts=conflicts)
-
-
-def _has_triggers(table: TableDefinition, catalog: Catalog) -> bool:
-    triggers = [one for one in catalog.entries if one.kind == "trigger" and not HELPER.fullmatch(one.name)]
-    return any(folded(one.table) == folded(table.name) for one in triggers) or bool(
-        catalog.routines.on_table(table.name)
-    )
 
 
 def unseen_checks(change: nodes.Change, catalog: Catalog) -> list[RowCheck]:

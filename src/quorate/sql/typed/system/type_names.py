@@ -28,5 +28,5 @@ def modifiers_of(name: str, number: int) -> tuple[int, ...]:
     if name == "numeric":
         return size >> 16, (size & 0x7FF ^ 0x400) - 0x400
     if name in ("varchar", "bpchar"):
-        return (size,)
+        return (size,) if size > 0 else ()
     return (number & 0xFFFF,) if name.startswith(("time", "interval")) else ()
