@@ -5,6 +5,7 @@ The first quarter fills the caches and the repository. Medians hide the samples 
 
 import statistics
 from collections.abc import Callable, Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from benchmarks.shop_soak.samples import Sample
@@ -12,12 +13,15 @@ from benchmarks.shop_soak.samples import Sample
 _MB = 1_000_000
 # Not a factor, because a leak adds the same to a small and to a large process.
 _HEAP_GROWTH_MB_MAX = 10
+_SNAPSHOT_MB_MAX = 45
 # A web process starts its threads and their connections only when it needs them.
 _COUNT_GROWTH_MAX = 8
 # The speed of a shared machine varies. A cost in proportion to the orders so far would grow by 7 / 3.
 _TIME_FACTOR_MAX = 1.5
 # An order leaves two rows, the result of its task, and the record of its workflow.
-_DISK_BYTES_PER_ORDER_MAX = 4_000
+_ORDER_BYTES = 4_000
+# A node that installs a snapshot has two copies for a moment, and its state file keeps that size.
+_NODE_BYTES_PER_ORDER_MAX = 3 * _ORDER_BYTES
 # The log is trimmed only at checkpoints.
 _DISK_SWING_MB = 10
 
@@ -56,16 +60,25 @@ def levels(samples: Sequence[Sample]) -> Iterator[Level]:
 def _process_levels(samples: Sequence[Sample], pid: int) -> Iterator[Level]:
     name = f"{samples[-1].processes[pid].name}, process {pid}"
     early, late = _medians(samples, lambda one: one.processes[pid].heap_bytes / _MB)
-    yield Level(f"{name}: MB of memory", early, late, early + _HEAP_GROWTH_MB_MAX)
+    yield Level(f"{name}: MB of memory", early, late, early + _HEAP_GROWTH_MB_MAX + _snapshot_mb(samples, pid))
     early, late = _medians(samples, lambda one: one.processes[pid].file_count)
     yield Level(f"{name}: open files", early, late, early + _COUNT_GROWTH_MAX)
     early, late = _medians(samples, lambda one: one.processes[pid].thread_count)
     yield Level(f"{name}: threads", early, late, early + _COUNT_GROWTH_MAX)
 
 
+def _snapshot_mb(samples: Sequence[Sample], pid: int) -> float:
+    """Return the largest step in the memory of a node. The allocators keep the buffers of a snapshot for later use."""
+    if not samples[-1].processes[pid].name.startswith("node"):
+        return 0
+    sizes = [one.processes[pid].heap_bytes / _MB for one in samples[len(samples) // 4 :]]
+    return min(_SNAPSHOT_MB_MAX, max(after - before for before, after in pairwise(sizes)))
+
+
 def _disk_level(samples: Sequence[Sample], folder: str) -> Level:
     early_count, late_count = _medians(samples, lambda one: one.order_count)
-    data_mb = (late_count - early_count) * _DISK_BYTES_PER_ORDER_MAX / _MB
+    order_bytes = _ORDER_BYTES if folder == "backups" else _NODE_BYTES_PER_ORDER_MAX
+    data_mb = (late_count - early_count) * order_bytes / _MB
     early, late = _medians(samples, lambda one: one.disk_bytes[folder] / _MB)
     return Level(f"{folder}: MB on disk", early, late, early + data_mb + _DISK_SWING_MB)
 

@@ -30,6 +30,15 @@ def test_caches_data_and_faults_are_not_growth():
     assert grown(healthy_samples()) == []
 
 
+@pytest.mark.parametrize(("steps", "expected"), [([130], []), ([130, 170], ["node-1, process 9: MB of memory"])])
+def test_the_memory_of_a_node_may_rise_for_one_snapshot_but_not_for_each(steps, expected):
+    samples = healthy_samples()
+    for number, sample in enumerate(samples):
+        heap_bytes = sum(25_000_000 for step in steps if step <= number)
+        sample.processes[9] = Usage("node-1", heap_bytes, 20, 4, 0)
+    assert grown(samples) == expected
+
+
 def test_a_slow_growth_of_each_quantity_is_found():
     samples = healthy_samples()
     for number, sample in enumerate(samples):
