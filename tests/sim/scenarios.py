@@ -113,9 +113,10 @@ def main(arguments=None):
         print(f"{trouble.sentence}\nReplay it: python -m {MODULE} --only {name_of(seed)} --first {seed}\n", flush=True)
 
     seeds = range(options.first, options.first + (options.seeds or sys.maxsize))
+    imported = [name for name in sys.modules if name.startswith("tests.sim.")]
     with (
         open_results(options.results) as results,
-        open_engine(options.on, jobs_per_process=SEEDS_PER_PROCESS, preload=[MODULE]) as engine,
+        open_engine(options.on, jobs_per_process=SEEDS_PER_PROCESS, preload=imported) as engine,
     ):
         drive = Drive(engine, results, on_passed, on_trouble=on_failed, is_over=lambda: time.monotonic() > deadline)
         report = drive.run(make_job(f"{MODULE}:run_seed", name_of(seed), first_seed=seed) for seed in seeds)

@@ -35,6 +35,11 @@ class ArchivedBed(Bed):
     def now_us(self):
         return self.env.clock.wall_ns() // 1_000
 
+    def archived_us(self):
+        """Return the time that the log of every part has reached. A backup may be newer."""
+        ends = {segment.part: segment.time_us for segment in self.repository.segments()}
+        return min(ends.values(), default=0)
+
     async def request(self, node, command, key, *rest):
         if command != "SET" or key.startswith("cart:"):
             return await super().request(node, command, key, *rest)
@@ -75,13 +80,13 @@ def back_up_while_healing(seed, monkeypatch):
         disturb(bed, voter_count=3, round_count=6)
         bed.write(bed.leader(), 6)
         ended_us = bed.now_us() + SLACK_US
-        bed.until(lambda: Timeline(bed.repository).end_of(next(bed.repository.newest_first())) > ended_us, 120, 1)
+        bed.until(lambda: bed.archived_us() > ended_us, 120, 1)
         timeline = Timeline(bed.repository)
         timeline.require_complete()
         bed.check_restore(timeline, timeline.latest(), ended_us)
         newest = next(bed.repository.newest_first())
         oldest_us = max(began_us, newest.cluster.time_us - keepers.keep_s * 1_000_000)
-        for time_us in rng.sample(range(oldest_us, timeline.end_of(newest)), 6):
+        for time_us in rng.sample(range(oldest_us, bed.archived_us()), 6):
             try:
                 point = timeline.before(time_us)
             except UsageError:
