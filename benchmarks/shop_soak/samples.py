@@ -25,7 +25,7 @@ class Usage(msgspec.Struct):
 
 
 class Sample(msgspec.Struct):
-    """The state at one time, and the costs of the orders since the previous sample; None if there were none."""
+    """The current state, and the costs of the orders since the previous sample; None if there were none."""
 
     at_s: float
     order_count: int
