@@ -137,7 +137,7 @@ def follow_ids(editor: Editor, old: TableDefinition, new: TableDefinition) -> No
 
 
 def allow_drop(editor: Editor, sequence: str) -> None:
-    """Let one DROP SEQUENCE succeed for the ids of a serial key, which have ended with its default."""
+    """Accept one DROP SEQUENCE for the ids of a serial key, which have ended with its default."""
     if sequence not in all_sequences(editor.query):
         _set_owner(editor, sequence, _DROPPED)
 
