@@ -51,6 +51,11 @@ def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
         )
 
 
+def test_tickets_respect_the_state_of_a_session(site):
+    site.cluster.start()
+    site.shell(f"{MIGRATE}import unittest\nunittest.main('session_cases', argv=['', '-v'])")
+
+
 @pytest.mark.soak
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
     site.environment["LEASE"] = "3"

@@ -95,6 +95,8 @@ class DjangoSource(tickets.TicketSource):
         if time.monotonic() >= until:
             [[has_tables, is_writable]] = run_on(wrapper, tickets.statements.PROBE)
             is_enabled = has_tables and is_writable
+            if is_enabled and not self.is_reached_by(wrapper):
+                return False
             if is_enabled:
                 self._probes[name] = (True, math.inf)
             elif is_writable:  # a replica is asked each time, because it may be promoted
@@ -104,6 +106,10 @@ class DjangoSource(tickets.TicketSource):
                     f"atomic one twice; run `manage.py migrate --database {self.alias}`"
                 )
         return is_enabled
+
+    def is_reached_by(self, wrapper: BaseDatabaseWrapper, *, for_writing: bool = False) -> bool:
+        """See `reaches_tables`."""
+        return tickets.reaches_tables(self, functools.partial(run_on, wrapper), for_writing=for_writing)
 
     def forget_probes(self, **_signal: object) -> None:
         """Look for the tables again, after `migrate` or `flush`."""

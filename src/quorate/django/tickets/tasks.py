@@ -37,13 +37,24 @@ def outbox_for(location: Location, blocks: list[BaseDatabaseWrapper]) -> DjangoO
         tickets.warn_once(f"a crash can lose the tasks for {location.name!r}: tickets go only to the first of TASKS")
         return None
     if blocks:
-        return None if wrapper.needs_rollback else source.outbox_of(wrapper)
+        return None if wrapper.needs_rollback else _usable_outbox(source, wrapper)
     if running_loop() is not None or _is_testing():  # there, the database may be forbidden
         return None
     with contextlib.suppress(Error):  # a task without a transaction does not need PostgreSQL
         wrapper.ensure_connection()
-        return source.outbox_of(wrapper)
+        return _usable_outbox(source, wrapper)
     return None
+
+
+def _usable_outbox(source: DjangoSource, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | None:
+    """Return None if the ticket would fail its transaction. With `exactly_once`, that failure is the right outcome."""
+    outbox = source.outbox_of(wrapper)
+    if outbox is None or outbox.waiting:  # the session has not changed since the last ticket
+        return outbox
+    duty = tickets.current_duty()
+    if duty is not None and duty.rows is not None and duty.rows.is_required:
+        return outbox
+    return outbox if source.is_reached_by(wrapper, for_writing=True) else None
 
 
 def read_open_ticket(ticket_id: str) -> bytes | None:
@@ -55,7 +66,7 @@ def read_open_ticket(ticket_id: str) -> bytes | None:
             continue
         if outbox is not None:
             outbox.flush()
-        if source.is_enabled(wrapper):
+        if source.is_enabled(wrapper) and source.is_reached_by(wrapper):
             for payload, state in run_on(wrapper, tickets.statements.READ_PAYLOAD, ticket_id):
                 if state in ("new", "offered"):
                     return bytes(payload)

@@ -16,7 +16,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets import statements
     from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall
-    from quorate.services.tickets.duties import Duty, current_duty, sqlstate_of, warn_once
+    from quorate.services.tickets.duties import Duty, current_duty, reaches_tables, sqlstate_of, warn_once
     from quorate.services.tickets.gate import needs_sweeps
     from quorate.services.tickets.links import ThreadLink, in_read_committed
     from quorate.services.tickets.sources import (
@@ -48,6 +48,7 @@ __all__ = [
     "in_read_committed",
     "needs_sweeps",
     "outbox_of",
+    "reaches_tables",
     "registry",
     "source_named",
     "sqlstate_of",

@@ -19,7 +19,7 @@ from quorate.kernel.errors import Fenced, UsageError
 from quorate.services import attempts
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import ReceiptOwner
-from quorate.services.tickets.sources import Rows, SourceError, TicketSource, log
+from quorate.services.tickets.sources import Rows, RunStatement, SourceError, TicketSource, log
 
 _READ_ONLY: Final = "25006"
 # A serialization failure, and a deadlock.
@@ -72,6 +72,18 @@ def receipt_key(kind: str, identity: bytes) -> str:
 def warn_once(text: str) -> None:
     """Log a warning, unless this process has already."""
     log.warning("%s", text)
+
+
+def reaches_tables(source: TicketSource, run: RunStatement, *, for_writing: bool = False) -> bool:
+    """Return whether a session can use the tables now. Programs from before tickets must also work where it cannot."""
+    [[has_rights, is_read_only]] = run(statements.PROBE_SESSION)
+    if not has_rights:
+        warn_once(
+            f"a role or search_path in {source.title} cannot use tickets, so a crash can lose a task, "
+            "or write the rows of an atomic one twice; grant it quorate_tickets, quorate_receipts and quorate_binding"
+        )
+        return False
+    return not (for_writing and is_read_only)
 
 
 def sqlstate_of(error: BaseException) -> str | None:
@@ -198,6 +210,8 @@ class Duty:
             if rows.is_required:
                 raise UsageError(_CANNOT_JOIN)
             warn_once(f"the rows of an atomic handler may be written twice, because {_CANNOT_JOIN}")
+            rows.commit()
+        elif not rows.is_required and not reaches_tables(rows.source, rows.run):
             rows.commit()
         else:
             self._commit_with_receipt(rows, self.encoded(result))

@@ -38,6 +38,10 @@ _COLUMNS: Final = f"""number, id, state, line, call, {_AGE},
 
 PROBE: Final = """SELECT to_regclass('quorate_tickets') IS NOT NULL,
     NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"""
+# These depend on the role, the search path and the transaction, which an application may change at any time.
+PROBE_SESSION: Final = """SELECT has_table_privilege(to_regclass('quorate_tickets'), 'INSERT')
+    AND has_table_privilege(to_regclass('quorate_tickets'), 'SELECT'),
+    current_setting('transaction_read_only') = 'on'"""
 INSERT: Final = "INSERT INTO quorate_tickets (id, line, call, payload, state, error, made_at, due_at) VALUES "
 INSERTED_ROW: Final = f"(%s, %s, %s, %s, 'new', '', {_NOW}, {_SOON})"
 READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
