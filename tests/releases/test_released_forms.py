@@ -4,7 +4,6 @@ import sqlite3
 
 import pytest
 
-from quorate.sql.typed.own_functions import warn_if_hidden
 from quorate.sqlcore import formats
 from quorate.sqlvalues import SIGNATURES
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
@@ -46,18 +45,13 @@ ALTER TABLE stock ADD CONSTRAINT paid CHECK (price > 0) NOT VALID"""
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_no_later_built_in_silently_hides_a_function_of_the_application(site, caplog):
+def test_no_later_built_in_hides_a_function_of_the_application(site):
     released = run_python(source_tree(FOURTH), "-c", NAMES).decode().split()
-    warn_if_hidden.cache_clear()
-    kept = set()
     for name in sorted(filter(str.isidentifier, SIGNATURES.keys() - released)):
-        caplog.clear()
-        site.typed.create_function(name, 0, lambda: "own")
-        if f"{name}() is built into" not in caplog.text:
-            assert site.rows(f"SELECT {name}()") == [("own",)], name
-            kept.add(name)
-    assert kept >= {"current_user", "user", "slice"}
-    assert site.rows("SELECT current_user, pg_catalog.current_user()") == [("default", "default")]
+        site.typed.create_function(name, -1, lambda *_: "own")
+        assert site.rows(f"SELECT {name}('a')") == [("own",)], name
+    assert site.rows("SELECT current_user, current_user()") == [("default", "own")]
+    assert site.open(dialect="postgresql").execute("SELECT quote_ident('a')").fetchall() == [("a",)]
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,6 @@ from quorate.sql.databases.reads import catch_up, run_outside
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.vfs import open_engine
 from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
-from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
@@ -80,14 +79,6 @@ class Database(Connection):
         with self._using():
             self._file.install_library()
         self._typed = TypedDriver(weakref.proxy(self), self._driver)
-
-    def create_function(self, name: str, narg: int, func: Function | None, *, deterministic: bool = False) -> None:
-        """Add a function, or remove it with None. `narg` is the number of its arguments, or -1 for any."""
-        super().create_function(name, narg, func, deterministic=deterministic)
-        if self._typed is not None and func is not None:
-            from quorate.sql.typed.own_functions import warn_if_hidden
-
-            warn_if_hidden(name.lower())
 
     def _become_strict(self) -> None:
         """Make a typed connection a session of PostgreSQL: errors abort transactions, and `now()` is the cluster's."""

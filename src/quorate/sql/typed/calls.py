@@ -233,7 +233,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         value = applied(name, arguments[1:])
     elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
-    elif len(arguments) == 1 and _is_cast(name, arguments[0]):
+    elif len(arguments) == 1 and not call.is_foreign and _is_cast(name, arguments[0]):
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif call.is_foreign or is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith(("st_", "postgis_")) or name == "pg_notify":

@@ -36,7 +36,7 @@ from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
-from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse
+from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
@@ -250,7 +250,7 @@ class TypedDriver:
     def _execute_one(self, plain: PlainStatement, parameters: Any) -> Outcome:
         sql, verb = plain
         if verb in COMPILED_VERBS:
-            parsed = parse(sql)
+            parsed = parse_for(sql, self._space.own_words)
             outcome = self._run_compiled(parsed, [parsed.bind(parameters)])
             if parsed.analyzed:
                 return with_analysis(
@@ -324,7 +324,7 @@ class TypedDriver:
             raise sql_error("42601", "You can only execute one statement at a time.")
         if verb not in COMPILED_VERBS:
             raise ProgrammingError("executemany() can only execute DML statements.")
-        parsed, rest, count = parse(sql), iter(items), 0
+        parsed, rest, count = parse_for(sql, self._space.own_words), iter(items), 0
         if isinstance(parsed.tree, nodes.Query):
             return sum(1 for item in rest for _ in self._run_compiled(parsed, [parsed.bind(item)]).rows)
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):

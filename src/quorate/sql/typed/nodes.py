@@ -96,7 +96,7 @@ class FunctionCall:
     order: list[SortKey] = field(default_factory=list)
     condition: Term | None = None
     window: Window | None = None
-    # Whether PostgreSQL lacks this spelling, as it does `current_user()`. It is then a function of the application.
+    # Whether it means a function of the application, although one with its name is built in.
     is_foreign: bool = False
 
 

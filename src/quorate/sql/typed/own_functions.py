@@ -1,16 +1,21 @@
-"""Reports a function of the application that a built-in one hides, for example since an upgrade."""
+"""The functions that were built in after the release f88801c7. One of the application keeps its place before them."""
 
-import logging
-from functools import lru_cache
+from typing import Final
 
-from quorate.sql.typed.calls import is_left_to_sqlite
-from quorate.sql.typed.term_parser import WITHOUT_PARENTHESES
-
-log = logging.getLogger("quorate.sql")
-
-
-@lru_cache(1024)
-def warn_if_hidden(name: str) -> None:
-    """Log once for each folded name. As in PostgreSQL, the built-in function comes first."""
-    if name not in WITHOUT_PARENTHESES and not is_left_to_sqlite(name, []):
-        log.warning("%s() is built into PostgreSQL's dialect, which hides your function; rename or remove yours", name)
+_NAMES: Final = """
+_pg_expandarray akeys atanh avals col_description cosh current_catalog current_role current_schemas current_user
+defined delete each exist exists_all exists_any format_type gen_random_bytes getdatabaseencoding
+has_any_column_privilege has_database_privilege has_function_privilege has_schema_privilege has_table_privilege
+hs_concat hs_contained hs_contains hstore hstore_to_array hstore_to_json hstore_to_json_loose hstore_to_jsonb
+hstore_to_jsonb_loose hstore_to_matrix int8send json_object jsonb_object obj_description parse_ident pg_backend_pid
+pg_client_encoding pg_collation_is_visible pg_database_size pg_encoding_to_char pg_function_is_visible
+pg_get_constraintdef pg_get_expr pg_get_function_arguments pg_get_function_identity_arguments pg_get_function_result
+pg_get_function_sqlbody pg_get_functiondef pg_get_indexdef pg_get_keywords pg_get_partkeydef
+pg_get_statisticsobjdef_columns pg_get_triggerdef pg_get_userbyid pg_get_viewdef pg_index_column_has_property
+pg_indexes_size pg_is_in_recovery pg_is_json pg_is_other_temp_schema pg_my_temp_schema pg_opclass_is_visible
+pg_partition_ancestors pg_relation_is_publishable pg_relation_size pg_size_pretty pg_table_is_visible pg_table_size
+pg_tablespace_location pg_total_relation_size pg_type_is_visible quote_ident row_to_json session_user set_byte
+set_limit shobj_description show_limit sinh skeys slice slice_array svals to_regclass to_regnamespace to_regproc
+to_regprocedure to_regrole to_regtype unistr user uuid_send
+"""
+LATER_FUNCTIONS: Final = frozenset(_NAMES.split())

@@ -17,6 +17,7 @@ from quorate.sql.typed.explanations import wants_analysis
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.own_functions import LATER_FUNCTIONS
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
@@ -58,6 +59,8 @@ class Parsed(NamedTuple):
     bindings: Bindings | None = None
     # See `fast/aggregates.py`.
     allows_lists: bool = True
+    # See `parse_for`.
+    own_functions: frozenset[str] = frozenset()
 
     @property
     def is_plain_insert(self) -> bool:
@@ -108,6 +111,25 @@ def parse(text: str) -> Parsed:
     if len(text) <= _PARSED_LENGTH_MAX:
         return _parse_once(text)
     return _parse_batch(text) if len(text) <= _BATCH_LENGTH_MAX else _parse(text)
+
+
+def parse_for(text: str, own_words: set[str]) -> Parsed:
+    """Parse a statement for a connection whose own functions may have the names of later built-in ones."""
+    if LATER_FUNCTIONS.isdisjoint(own_words):
+        return parse(text)
+    names = LATER_FUNCTIONS & own_words
+    if len(text) <= _PARSED_LENGTH_MAX:
+        return _parse_with_own(text, names)
+    return _parse_with_own.__wrapped__(text, names)
+
+
+@lru_cache(1024)
+def _parse_with_own(text: str, names: frozenset[str]) -> Parsed:
+    parsed = _parse(text)
+    for node in walk(parsed.tree):
+        if isinstance(node, nodes.FunctionCall) and folded(node.name) in names:
+            node.is_foreign = True
+    return parsed._replace(own_functions=names)
 
 
 class Prepared:
@@ -255,7 +277,7 @@ class TypedSchema:
         self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists)
+        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists, parsed.own_functions)
         for one in (variants := self._statements.get(key, [])):
             if not one.depends_on_values or one.fits(values):
                 return one

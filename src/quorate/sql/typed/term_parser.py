@@ -48,8 +48,8 @@ _FRAME_WORDS: Final = (
     *("rows", "range", "groups", "between", "and", "unbounded", "preceding", "following", "current row"),
     *("exclude", "group", "ties", "no others"),
 )
-WITHOUT_PARENTHESES: Final = ("current_user", "session_user", "current_role", "user", "current_catalog")
-_SESSION_WORDS: Final = (*WITHOUT_PARENTHESES, "current_schema")
+_WITHOUT_PARENTHESES: Final = ("current_user", "session_user", "current_role", "user", "current_catalog")
+_SESSION_WORDS: Final = (*_WITHOUT_PARENTHESES, "current_schema")
 ONE_BYTE: Final = "char of one byte"
 _UNITS: Final = ("year", "month", "day", "hour", "minute", "second")
 _INTERVAL_PARTS: Final = ("years", "months", "weeks", "days", "hours", "mins", "secs")
@@ -425,7 +425,7 @@ class TermParser(Reader, ABC):
             return replace(_as_one_byte(call.arguments[0]), name=name)
         if name == "time" and not is_bare and len(call.arguments) == 2:
             raise unsupported("the function time with a precision", "write CAST(value AS time(0))")
-        if is_bare and name in WITHOUT_PARENTHESES:
+        if is_bare and name in _WITHOUT_PARENTHESES:
             return replace(call, is_foreign=True)
         return call
 

@@ -1,0 +1,59 @@
+"""Tickets change nothing for a program that sets or reads the state of its session."""
+
+import itertools
+import unittest
+
+import django
+from cases import finished, setUpModule  # noqa: F401  (it starts the workers)
+from django.db import transaction
+from shop import note, plain, sql, task
+
+from quorate.django import exactly_once
+
+SETTINGS = ("SET TRANSACTION READ ONLY", "SET LOCAL search_path = pg_catalog", "SET LOCAL ROLE pg_monitor")
+
+
+def enqueue_under(setting):
+    sql(setting)
+    return plain.enqueue(setting).id
+
+
+@task
+@transaction.atomic
+def tolerant(setting):
+    return enqueue_under(setting)
+
+
+@task
+@exactly_once
+def strict(setting):
+    return enqueue_under(setting)
+
+
+class Sessions(unittest.TestCase):
+    def test_a_task_follows_a_transaction_that_cannot_write_its_ticket(self):
+        for setting in SETTINGS:
+            with transaction.atomic():
+                result_id = enqueue_under(setting)
+            assert finished(plain.get_result(result_id)).status == "SUCCESSFUL"
+            result_id = finished(tolerant.enqueue(setting)).return_value
+            assert finished(plain.get_result(result_id)).status == "SUCCESSFUL"
+
+    def test_exactly_once_does_not_do_without_its_receipt(self):
+        for setting in SETTINGS[1:]:
+            assert finished(strict.enqueue(setting)).status == "FAILED"
+
+    def test_lastval_is_never_the_number_of_a_ticket(self):
+        sql("SELECT setval('notes_id_seq', 1000000)")
+        actions = {"note": lambda: note("a"), "task": lambda: plain.enqueue("b"), "read": lambda: sql("SELECT 1")}
+        refused = set()
+        for steps in itertools.product(actions, repeat=2):
+            with transaction.atomic():
+                for step in ("note", *steps):
+                    actions[step]()
+                try:
+                    assert sql("SELECT lastval() - currval('notes_id_seq')") == [0], steps
+                except django.db.NotSupportedError:
+                    refused.add(steps)
+                transaction.set_rollback(True)
+        assert refused == {("task", "read")}
