@@ -44,7 +44,8 @@ def numbers(run, tables):
     for table in tables:
         insert = f"INSERT INTO {table} VALUES (DEFAULT), (DEFAULT) RETURNING n"
         move = f"SELECT setval(pg_get_serial_sequence('{table}', 'n'), 500)"
-        found += [run(text) for text in (insert, move, insert, f"TRUNCATE {table} RESTART IDENTITY", insert)]
+        empty = f"DELETE FROM {table}"  # a cycle would repeat a key
+        found += [run(text) for text in (insert, empty, move, insert, f"TRUNCATE {table} RESTART IDENTITY", insert)]
     return found
 
 
