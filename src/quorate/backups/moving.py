@@ -37,7 +37,7 @@ from quorate.server import (
     read_record,
     to_keyspaces,
 )
-from quorate.storage import LMDBBase
+from quorate.storage import LMDBBase, state_paths
 
 Report = Callable[[str], None]
 
@@ -128,7 +128,7 @@ def _declared(directory: Path, record: RoutingRecord, wanted: dict[str, Keyspace
     """Return the keyspaces with which the store was opened last. An earlier release has not recorded them."""
     if record.tables is not None:
         return msgspec.convert(record.tables, dict[str, Keyspace])
-    has_parts = any(not path.name.startswith("group-") for path in directory.glob("state/*"))
+    has_parts = any(not path.name.startswith("group-") for path in state_paths(directory))
     if wanted is None and (record.served or (has_parts and record == RoutingRecord())):
         raise UsageError(_declare("keyspaces"))
     known = {name: one for name, one in (wanted or {}).items() if not one.move_in}

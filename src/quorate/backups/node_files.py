@@ -59,6 +59,7 @@ from quorate.storage import (
     require_states,
     restore_chunks,
     state_format,
+    state_paths,
 )
 from quorate.storage import inspect as inspect_log
 from quorate.store import FirstRelease, KeyValueStore, decisions
@@ -178,12 +179,12 @@ def _node_chunks(
     with ExitStack() as stack:
         require_states(directory)
         groups, disk = groups_of(directory), real_env(NodeId(0), directory).disk
-        if any((directory / "state").glob("audit-*")):
+        if state_paths(directory, "audit"):
             raise UsageError("a snapshot cannot hold an audit log; copy the directory of the stopped node instead")
         node, log = NodeId(int(str(identity["node"]))), inspect_log(disk)
         # Each keyspace fits in memory, because it was in memory while the node ran.
         shares, ranges = _shares(directory, log.groups, file.parent), []
-        for path in sorted((directory / "state").glob("ranges-*")):
+        for path in state_paths(directory, "ranges"):
             group = GroupId(int(path.name.removeprefix("ranges-")))
             ranges += saved_ranges(
                 node, stack.enter_context(_opened(path, file.parent)), group, log.groups.get(group, ())
@@ -267,7 +268,7 @@ def _advanced(
 def _shares(directory: Path, logged: Mapping[GroupId, Logged], parent: Path) -> list[tuple[str, int, list[bytes]]]:
     """Return (name, cell count, chunks) for each leaderless keyspace of a node, sorted by name."""
     found: list[tuple[str, int, list[bytes]]] = []
-    for path in sorted((directory / "state").glob("keyspace-*")):
+    for path in state_paths(directory, "keyspace"):
         group = GroupId(int(path.name.removeprefix("keyspace-")))
         with _opened(path, parent) as base:
             if base.meta is None and not logged.get(group):

@@ -319,8 +319,9 @@ class Repository:
             raise Corrupt(f"{image.part} in the repository differs from what the cluster sent")
 
     def segments(self) -> list[Segment]:
-        """Return all segments, ordered by position."""
-        matches = (re.fullmatch(r"(\d+)-" * 5 + "(.+)", name) for name in self.objects.names("log"))
+        """Return all segments, ordered by position. Ignore other files, such as a copy that ends in `.bak`."""
+        pattern = re.compile(r"(\d+)-" * 5 + r"(group\.\d+|keyspace\.[\w-]+)")
+        matches = (pattern.fullmatch(name) for name in self.objects.names("log"))
         return sorted(Segment._make([*map(int, match.groups()[:5]), match[6]]) for match in matches if match)
 
     def rows(self, chain: Iterable[Segment], since: int) -> Iterator[tuple[int, Row]]:

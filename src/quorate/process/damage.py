@@ -27,7 +27,7 @@ from quorate.runtime import (
     sync_directory,
 )
 from quorate.server import Config, Node, petition
-from quorate.storage import inspect_lmdb, is_device_error, log_owners
+from quorate.storage import inspect_lmdb, is_device_error, log_owners, state_paths
 
 log = logging.getLogger("quorate.healing")
 
@@ -119,7 +119,7 @@ class DamagedDirectory:
         if text := _take_text(self._directory / _CRASH):
             log.error("the last run of this node has crashed: %s", text)
             if self._has_peers and self._can_heal():
-                return next(filter(None, map(inspect_lmdb, sorted(self._directory.glob("state/*-*")))), None)
+                return next(filter(None, map(inspect_lmdb, state_paths(self._directory))), None)
         return None
 
     def is_damage(self, cause: StorageError | OSError) -> bool:

@@ -40,6 +40,7 @@ from quorate.storage import (
     inspect_lmdb,
     require_states,
     state_format,
+    state_paths,
 )
 from quorate.store import page_audit
 
@@ -49,9 +50,7 @@ _CRASH_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, s
 
 def groups_of(directory: Path) -> list[tuple[GroupId, Path]]:
     """Return the Raft groups stored in a directory and their paths. Raise UsageError if it has no groups."""
-    found = sorted(
-        (GroupId(int(path.name.removeprefix("group-"))), path) for path in (directory / "state").glob("group-*")
-    )
+    found = sorted((GroupId(int(path.name.removeprefix("group-"))), path) for path in state_paths(directory, "group"))
     if not found:
         raise UsageError(f"{directory} contains no state: is it a node's data directory?")
     return found
@@ -131,10 +130,10 @@ def examine(directory: Path, console: Console) -> bool:
             except QuorateError as cause:
                 is_sound = False
                 console.print(f"group {group}: {cause}", style="red", markup=False, soft_wrap=True)
-        for path in sorted((directory / "state").glob("keyspace-*")):
+        for path in state_paths(directory, "keyspace"):
             records = logged.get(GroupId(int(path.name.removeprefix("keyspace-"))), [])
             is_sound = _examine_keyspace(path, records, console) and is_sound
-        for path in sorted([*(directory / "state").glob("ranges-*"), *(directory / "state").glob("audit-*")]):
+        for path in sorted([*state_paths(directory, "ranges"), *state_paths(directory, "audit")]):
             try:
                 _require_sound(path)
                 console.print(f"{path.name}: all checksums match; only a start checks that the log continues it")

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import Corrupt, DiskFull, OperationError, StorageError
 from quorate.runtime import read_identity, replace_file, sync_directory, worker, write_identity
 from quorate.server import Config, Node, Placement
-from quorate.storage import FIRST_STATE_FORMAT, LMDBBase, first_state, state_format
+from quorate.storage import FIRST_STATE_FORMAT, LMDBBase, first_state, state_format, state_paths
 from quorate.store import FirstRelease
 
 log = logging.getLogger("quorate.migration")
@@ -162,7 +162,7 @@ async def _convert(directory: Path, config: Config) -> None:
 
 def _first_states(directory: Path) -> tuple[list[Path], int]:
     """Return the directories of the state files of the first release, and their total size."""
-    paths = [path for path in sorted(directory.glob("state/*")) if state_format(path) == FIRST_STATE_FORMAT]
+    paths = [path for path in state_paths(directory) if state_format(path) == FIRST_STATE_FORMAT]
     return paths, sum((path / "data.mdb").stat().st_size for path in paths)
 
 

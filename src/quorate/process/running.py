@@ -56,7 +56,7 @@ from quorate.runtime import (
     write_identity,
 )
 from quorate.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
-from quorate.storage import LMDBBase, note_state, require_states
+from quorate.storage import LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ log = logging.getLogger("quorate.process")
 def _check_group_count(directory: Path, config: Config) -> None:
     """Store the number of groups. Raise ConfigError if it has changed, because keys would map to other groups."""
     path = directory / "groups"
-    found = len(list(directory.glob("state/group-*")))
+    found = len(state_paths(directory, "group"))
     if not path.exists():
         new = path.with_suffix(".new")
         new.write_text(f"{found or config.group_count}\n", encoding="utf-8")

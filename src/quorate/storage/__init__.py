@@ -27,7 +27,7 @@ from quorate.storage.chunks import ChunkReader, chunks_of, next_stream, read_str
 from quorate.storage.diskbase import DiskBase
 from quorate.storage.doctor import inspect, inspect_lmdb, log_owners
 from quorate.storage.first_release import FIRST_STATE_FORMAT, first_state, state_format
-from quorate.storage.inventory import note_state, require_states
+from quorate.storage.inventory import note_state, require_states, state_paths
 from quorate.storage.lmdbbase import LMDBBase
 from quorate.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.storage.memorybase import MemoryBase
