@@ -4,8 +4,9 @@ import re
 
 import pytest
 
-from quorate.backups import open_objects
+from quorate.backups import Repository, open_objects
 from quorate.kernel.errors import UsageError
+from quorate.process.maintenance import groups_of
 from tests.contract.test_own_backups import status_of
 
 
@@ -49,6 +50,34 @@ def test_a_node_that_lets_in_more_than_the_others_is_named(make_cluster, quorate
     assert "there was no user anne" in output("security users set anne off")
     cluster.write_config(odd, extra='[access.users]\nann = "on >secret"')
     assert output("cluster reload").count("now need no password") == 1
-    assert re.findall(r"node (\d) needs no password", output("status --password secret")) == ["2"]
+    warning = re.compile(r"node (\d) needs no password")  # `status` leaves out a node that is slow to answer
+    assert cluster.wait(lambda: warning.findall(output("status --password secret")), "warning") == ["2"]
     for change in ("set ann off", "delete ann"):
         assert re.findall(r"warning: (\S+) keeps the user", output(f"security users {change}")) == [odd.redis]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_change_of_the_password_that_reached_one_node_is_shown_and_can_be_finished(make_cluster, quorate_command):
+    cluster = make_cluster(2)
+    cluster.start()
+    for node in cluster.nodes.values():
+        cluster.write_config(node, extra='[access.users]\nadmin = "resetpass >new"')
+    first, second = (node.redis for node in cluster.nodes.values())
+    quorate_command("cluster", "reload", "--at", first)
+    status = ("status", "--at", cluster.at, "--user", "admin", "--password", "new")
+    report = re.compile(r"(\S+): refuses the login")
+    assert cluster.wait(lambda: report.findall(quorate_command(*status).stderr), "report") == [second]
+    assert f"{second}: changed access.users" in quorate_command("cluster", "reload", "--at", cluster.at).stdout
+    cluster.wait(lambda: quorate_command(*status).returncode == 0, "clean status")
+
+
+@pytest.mark.parametrize("suffix", [".bak", "~", " (copy)", ".partial"])
+def test_copies_beside_a_state_or_a_segment_are_ignored(tmp_path, suffix):
+    repository = Repository(open_objects(str(tmp_path)))
+    for end in ("", suffix):
+        (tmp_path / "state" / f"group-1{end}").mkdir(parents=True)
+        for part in ("group.1", "keyspace.my_shop-2"):
+            repository.objects.create(f"log/2-9-1-7-1-{part}{end}", b"")
+    assert groups_of(tmp_path) == [(1, tmp_path / "state/group-1")]
+    assert [one.part for one in repository.segments()] == ["group.1", "keyspace.my_shop-2"]

@@ -193,8 +193,13 @@ def _is_refused(access: Access) -> bool:
     try:
         access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
     except QuorateError as cause:  # the command itself reports other errors
-        return "invalid username-password pair" in str(cause)
+        return is_wrong_login(cause)
     return False
+
+
+def is_wrong_login(cause: QuorateError) -> bool:
+    """Return whether a node has refused the password. While that is being changed, other nodes may accept it."""
+    return "invalid username-password pair" in str(cause)
 
 
 @contextlib.contextmanager

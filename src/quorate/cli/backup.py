@@ -215,6 +215,7 @@ def restore(
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
     _restore(timeline, point, nodes, skip_ids)
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
+    echo("users and their passwords are those of the restored time: repeat later removals and changes")
     echo("this is a new cluster: point your backups and restore tests to a new repository")
 
 

@@ -7,10 +7,10 @@ from typing import Annotated, Any
 import typer
 from rich.table import Column, Table
 
-from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients
+from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients, is_wrong_login
 from quorate.cli.console import Console
 from quorate.cli.output import echo
-from quorate.kernel.errors import IndefiniteError, Unreachable
+from quorate.kernel.errors import IndefiniteError, Refused, Unreachable
 
 ASK_TIMEOUT_S = 10.0
 _KILL_TIMEOUT_S = 5.0
@@ -52,14 +52,8 @@ def status(access: Access) -> None:
     """Show role, leader, indexes, peers, version and format of each given node (exit status 1: one does not answer)."""
     console = Console()
     table = Table("node", "role", "term", "leader", "commit", "applied", "keys", "peers", box=None, pad_edge=False)
-    silent: list[str] = []
-    infos: list[dict[str, Any]] = []
-    for address in access.at.split(","):
-        try:
-            info = json.loads(access._replace(at=address).ask(b"STATUS", timeout=2.0))
-        except (Unreachable, IndefiniteError) as cause:
-            silent.append(f"{address}: {cause}")
-            continue
+    infos, silent = _ask_each(access)
+    for info in infos:
         peers = " ".join(f"{peer['node']}{'' if peer['reachable'] else '(away)'}" for peer in info["peers"])
         table.add_row(
             str(info["node"]),
@@ -71,7 +65,6 @@ def status(access: Access) -> None:
             str(info["counters"].get("keys", "")),
             peers,
         )
-        infos.append(info)
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
@@ -102,6 +95,26 @@ def status(access: Access) -> None:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
     is_split = any(info["counters"].get("history_is_split") for info in infos)
     raise typer.Exit(1 if silent or is_split else 0)
+
+
+def _ask_each(access: Access) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return the status of the nodes that answer, and a line for each other one. Raise if none accepts the login."""
+    infos: list[dict[str, Any]] = []
+    silent: list[str] = []
+    refusal: Refused | None = None
+    for address in access.at.split(","):
+        try:
+            infos.append(json.loads(access._replace(at=address).ask(b"STATUS", timeout=2.0)))
+        except (Unreachable, IndefiniteError) as cause:
+            silent.append(f"{address}: {cause}")
+        except Refused as cause:
+            if not is_wrong_login(cause):
+                raise
+            silent.append(f"{address}: refuses the login that other nodes accept; compare their files, and reload")
+            refusal = cause
+    if refusal is not None and not infos:
+        raise refusal
+    return infos, silent
 
 
 def _versions(infos: list[dict[str, Any]]) -> str:

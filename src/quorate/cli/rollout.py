@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar, cast
 
 import typer
 
-from quorate.cli.access import Access, for_admin
+from quorate.cli.access import Access, for_admin, is_wrong_login
 from quorate.cli.output import echo
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
@@ -27,15 +27,21 @@ app = typer.Typer(help="Restart or upgrade the nodes of a cluster without downti
 def reload(access: Access) -> None:
     """Make each given node read its configuration file and its certificates again, as SIGHUP does."""
     is_complete = True
+    refusal: QuorateError | None = None
     for address in access.at.split(","):
         try:
             echo(f"{address}: {access._replace(at=address).ask(b'RELOAD', timeout=5.0).decode()}")
         except Unreachable as cause:  # unlike a refused file, this says nothing about the other nodes
             echo(f"{address}: not reloaded: {cause}", err=True)
             is_complete = False
-        except QuorateError:
-            echo(f"{address}: failed; later nodes were not asked", err=True)
-            raise
+        except QuorateError as cause:
+            if not is_wrong_login(cause):
+                echo(f"{address}: failed; later nodes were not asked", err=True)
+                raise
+            echo(f"{address}: not reloaded: it has another admin password", err=True)
+            refusal = cause
+    if refusal is not None:
+        raise refusal
     if not is_complete:
         raise Unreachable("some nodes were not reached; a stopped node reads its files when it starts")
 
