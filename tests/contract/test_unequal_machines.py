@@ -52,8 +52,11 @@ def test_a_node_that_lets_in_more_than_the_others_is_named(make_cluster, quorate
     assert output("cluster reload").count("now need no password") == 1
     warning = re.compile(r"node (\d) needs no password")  # `status` leaves out a node that is slow to answer
     assert cluster.wait(lambda: warning.findall(output("status --password secret")), "warning") == ["2"]
+    # A change goes to a random node. The odd one refuses it; after the other one, the command must warn.
     for change in ("set ann off", "delete ann"):
-        assert re.findall(r"warning: (\S+) keeps the user", output(f"security users {change}")) == [odd.redis]
+        text = output(f"security users {change}")
+        if "cannot be changed here" not in text:
+            assert re.findall(r"warning: (\S+) keeps the user", text) == [odd.redis], text
 
 
 @pytest.mark.real
