@@ -213,3 +213,9 @@ def test_uncommitted_fixtures_are_refused(url, sql):
 
     with pytest.raises(UsageError, match=r"commit them before \S*test_drivers.py:\d+"):
         twice(partial(deposit, psycopg, url))
+
+
+@soak
+@pytest.mark.parametrize("statement", ["NOTIFY paid", "SELECT pg_notify('paid', '1')"])
+def test_a_notification_is_reported_as_left_out(url, sql, statement):
+    expect("held", race(partial(run, psycopg, url, ADD % 1, statement)), "left out the messages of notify")

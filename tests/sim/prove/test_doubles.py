@@ -1,11 +1,13 @@
 """An effect that a test keeps in memory counts like the real one."""
 
+import queue
 import sys
 import threading
 from functools import partial
 from types import SimpleNamespace
 from unittest import mock
 
+import anyio._backends._asyncio
 import httpx
 import pytest
 import requests
@@ -95,6 +97,51 @@ def test_effects_may_happen_in_any_order(monkeypatch, double):
         db.put("paid", 1)
 
     assert race(pay, pay).verdict == "held"
+
+
+def count(db):
+    db.put("n", (db.get("n", int) or 0) + 1)
+
+
+def test_the_code_behind_a_mock_is_raced():
+    spy = mock.Mock(wraps=count)
+
+    def request(db):
+        spy(db)
+
+    assert race(request, request).verdict == "refuted"
+
+
+@pytest.mark.parametrize(("is_of_anyio", "words"), [(True, "refuted"), (False, "a thread that two processes share")])
+def test_a_global_pool_of_threads_does_not_hide_a_race(monkeypatch, is_of_anyio, words):
+    class Pool:
+        """Reuses idle threads as that of anyio 4.17 does."""
+
+        def __init__(self):
+            self.idle_workers = {}
+
+        def run(self, function):
+            if self.idle_workers:
+                calls, _ = self.idle_workers.popitem()
+            else:
+                calls = queue.Queue()
+                threading.Thread(target=self._serve, args=[calls], daemon=True).start()
+            calls.put(function)
+            calls.join()
+            self.idle_workers[calls] = None
+
+        def _serve(self, calls):
+            while True:
+                calls.get()()
+                calls.task_done()
+
+    if is_of_anyio:
+        monkeypatch.setattr(anyio._backends._asyncio, "WorkerThreadPool", Pool, raising=False)
+    cache = SimpleCache()
+    monkeypatch.setitem(sys.modules, "cachelib", SimpleNamespace(SimpleCache=SimpleCache))
+    request = partial(Pool().run, lambda: cache.set("n", cache.get("n") + 1))
+
+    assert words in " ".join(race(request, request).summary().split())
 
 
 def test_a_child_that_waits_for_an_inherited_lock_ends_and_shows_where(capfd):

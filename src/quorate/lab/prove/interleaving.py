@@ -384,6 +384,7 @@ class Interleaving:
         events, self._released = self.trace.events, point
         events.append(Event(actor.name, point))
         position = len(events) - 1
+        leftovers = self._leftover_threads()
         actor.state, actor.fault, actor.has_slept = "inside", fault, False
         await self._come_to_rest(0)
         if (
@@ -402,6 +403,17 @@ class Interleaving:
             events[position] = Event(actor.name, point, "waits")
         self._released = None
         self._check_thread_locks()
+        for other in leftovers:
+            if other.state == "ready" and other.host is not actor.host:
+                # The steps of both processes would have one actor, so the search would never reorder them.
+                raise NoVerdict(
+                    f"{other.point.place} runs in a thread that two processes share; start it in the request"
+                )
+
+    def _leftover_threads(self) -> list[_Actor]:
+        """Return the idle threads of the requests and deliveries that have ended."""
+        ended = {one.host for one in self._actors if one.state == "done" and one.host not in self._clients}
+        return [one for one in self._actors if one.host in ended and one.state == "running"]
 
     def _check_thread_locks(self) -> None:
         """All processes of a run share their globals, so a global lock would hide a race between real processes."""

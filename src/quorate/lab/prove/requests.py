@@ -401,6 +401,8 @@ class _Proof:
         stage.servers.begin_run(is_race=self._card.kind == "race", is_shifted=plan.is_shifted)
         stage.run(run.main())
         run.trace.outcome.update(stage.servers.outcome())
+        if stage.servers.links.has_notified and not self._comparison.is_ignored("notify"):
+            run.trace.left_out.add("the messages of notify")
 
         def judge() -> None:
             run.trace.outcome.update([*stage.records(), *self._stand_ins.records()])

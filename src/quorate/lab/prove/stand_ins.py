@@ -87,21 +87,24 @@ class StandIns:
             return call()
         # What a mock returns may be a client, as in `Gateway().charge`. To ignore the mock also ignores that client.
         record = Record.of(f"mock {name.partition('()')[0]}", f"a call of {name}")
-
-        def run() -> T:
-            self._calls[record] += 1
-            return call()
-
         access = Access(writes={"mocks"} if mock.side_effect or mock._mock_wraps else set())
-        return self._points.visit(Point("outside", f"calls the mock {name}", access), run)
+        return self._count(Point("outside", f"calls the mock {name}", access), record, call)
 
     def _send_http(self, call: Callable[[], T], _transport: object, request: Any, *_: object) -> T:
         """Count a request that may have an effect. If no mock answers it, the proof refuses its connection."""
-        if request.method not in ("GET", "HEAD", "OPTIONS"):
-            url = urlsplit(str(request.url))
-            record = Record.of(f"mock {url.hostname}", f"{request.method} {url.path}")
-            point = Point("outside", f"sends {request.method} to {url.hostname}{url.path}")
+        if request.method in ("GET", "HEAD", "OPTIONS"):
+            return call()
+        url = urlsplit(str(request.url))
+        record = Record.of(f"mock {url.hostname}", f"{request.method} {url.path}")
+        return self._count(Point("outside", f"sends {request.method} to {url.hostname}{url.path}"), record, call)
+
+    def _count(self, point: Point, record: Record, call: Callable[[], T]) -> T:
+        """Make a call right after its point. A mock may wrap real code, whose statements need points of their own."""
+        try:
             self._points.visit(point, lambda: self._calls.update([record]))
+        except TimeoutError:  # this fault loses only the reply
+            call()
+            raise
         return call()
 
     def _send_flask_mail(self, call: Callable[[], None], _connection: object, message: Any, *_: object) -> None:

@@ -10,6 +10,7 @@ import contextlib
 import importlib
 import os
 import queue
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from concurrent.futures import thread as pools
 from functools import partial
 from typing import Any, Final
 
+from quorate.kernel.processes import per_process
 from quorate.sim.foreign.hosted import Replacements, after_import, on_host, replace_method
 from quorate.sim.handles import DEAD, Gate
 from quorate.sim.interfaces import HostProcess
@@ -128,6 +130,14 @@ def _in_own_pool(real: Any) -> Callable[..., Any]:
     return on_host(call)(real)
 
 
+def _separate_anyio_threads() -> None:
+    """From version 4.17 on, anyio has one pool for all loops. A process must not use the threads of another."""
+    if "anyio" in sys.modules:
+        backend = importlib.import_module("anyio._backends._asyncio")
+        if kind := getattr(backend, "WorkerThreadPool", None):
+            per_process(kind, workers=lambda _: set(), idle_workers=lambda _: {})
+
+
 def _become_simulated(incarnation: HostProcess, loop: Any, selector: object = None) -> None:
     loop.__class__ = ThreadLoop
     loop.__init__(incarnation)
@@ -162,6 +172,7 @@ def replacements() -> Replacements:
 
 def install(undo: list[Callable[[], None]], objects: list[Any]) -> None:
     """Replace the blocking methods of locks and queues, including those that existing conditions have stored."""
+    _separate_anyio_threads()
     recursive = type(threading.RLock())
     for kind in (_thread.LockType, recursive):
         acquire = _acquire_of(vars(kind)["acquire"])

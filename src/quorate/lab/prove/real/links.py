@@ -91,6 +91,7 @@ class Links:
     def __init__(self, points: Points, access: RealAccess, stop: Callable[[Exception], Exception]) -> None:
         self.points = points
         self.is_shifted = False
+        self.has_notified = False
         self._tickets = TicketOffers()
         self.schemas: dict[Keeper, Schema] = {one: one.schema() for one in access.databases.values()}
         self._access = access
@@ -156,6 +157,7 @@ class Links:
         link.has_snapshot |= any("isolation" in word for word in read.words) and "committed" not in read.words
         link.is_serializable |= read.verb in ("begin", "start", "set") and "serializable" in read.words
         link.has_session_locks |= any("advisory_lock" in name for name in whole.calls)
+        self.has_notified |= read.verb == "notify" or "pg_notify" in whole.calls
         point = self._point_of(link, text, read, direct, whole)
         if point is None:
             return self._run(link, Point("statement", text, verb=read.verb), whole, call)
