@@ -50,5 +50,7 @@ def check_shared_keys(space: Workspace, run: StatementRun) -> None:
         assert one.old is not None, "the run has read it"
         table = schema.table(engine, one.table)
         current = read_row(engine.cursor(), table, identity_of(table, one.old_rowid, one.old))
-        if len(one.old) != len(table.columns) or not space.planner.keys.keeps_keys(engine, table, one.old, current):
+        if current is not None and len(current) != len(one.old):  # it has other columns now
+            continue
+        if not space.planner.keys.keeps_keys(engine, table, one.old, current):
             raise not_serializable(f"another transaction has changed a row of {one.table}")
