@@ -29,7 +29,7 @@ class StoredRun:
         self._ids = run.ids
         self._steps = steps
         self._file = file
-        self._items = file.write(marshal.dumps(items))
+        self._items = file.write(marshal.dumps(list(items)))
         self._digest = _digest(run)
 
     def is_repeated(self) -> bool:
