@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from benchmarks.shop_soak.samples import Sample
+from benchmarks.shop_soak.samples import Sample, Usage
 
 _MB = 1_000_000
 # Not a factor, because a leak adds the same to a small and to a large process.
@@ -47,6 +47,8 @@ def levels(samples: Sequence[Sample]) -> Iterator[Level]:
     """Yield each quantity that must stay level, or follow the data."""
     for pid in lasting_pids(samples):
         yield from _process_levels(samples, pid)
+    early, late = _medians(samples, _node_file_count)
+    yield Level("all nodes: open files", early, late, early + _COUNT_GROWTH_MAX)
     early, late = _medians(samples, lambda one: len(one.processes))
     yield Level("processes", early, late, early + 1)
     early, late = _medians(samples, lambda one: one.median_ms)
@@ -61,15 +63,25 @@ def _process_levels(samples: Sequence[Sample], pid: int) -> Iterator[Level]:
     name = f"{samples[-1].processes[pid].name}, process {pid}"
     early, late = _medians(samples, lambda one: one.processes[pid].heap_bytes / _MB)
     yield Level(f"{name}: MB of memory", early, late, early + _HEAP_GROWTH_MB_MAX + _snapshot_mb(samples, pid))
-    early, late = _medians(samples, lambda one: one.processes[pid].file_count)
-    yield Level(f"{name}: open files", early, late, early + _COUNT_GROWTH_MAX)
+    if not _is_node(samples[-1].processes[pid]):
+        early, late = _medians(samples, lambda one: one.processes[pid].file_count)
+        yield Level(f"{name}: open files", early, late, early + _COUNT_GROWTH_MAX)
     early, late = _medians(samples, lambda one: one.processes[pid].thread_count)
     yield Level(f"{name}: threads", early, late, early + _COUNT_GROWTH_MAX)
 
 
+def _is_node(usage: Usage) -> bool:
+    return usage.name.startswith("node")
+
+
+def _node_file_count(sample: Sample) -> int:
+    """Count them for all nodes together, because each fault moves clients from one to another."""
+    return sum(usage.file_count for usage in sample.processes.values() if _is_node(usage))
+
+
 def _snapshot_mb(samples: Sequence[Sample], pid: int) -> float:
     """Return the largest step in the memory of a node. The allocators keep the buffers of a snapshot for later use."""
-    if not samples[-1].processes[pid].name.startswith("node"):
+    if not _is_node(samples[-1].processes[pid]):
         return 0
     sizes = [one.processes[pid].heap_bytes / _MB for one in samples[len(samples) // 4 :]]
     return min(_SNAPSHOT_MB_MAX, max(after - before for before, after in pairwise(sizes)))

@@ -46,6 +46,7 @@ def test_a_slow_growth_of_each_quantity_is_found():
         sample.processes[1].heap_bytes += 2_000 * sample.order_count
         sample.processes[1].file_count += fault_count
         sample.processes[1].thread_count += fault_count
+        sample.processes[9] = Usage("node-1", 0, fault_count, 0, 0)
         sample.processes.update({100 + pid: Usage("orphan", 0, 0, 0, 0) for pid in range(fault_count // 8)})
         sample.median_ms = sample.cpu_ms_per_order = 20 + sample.order_count / 200
         sample.disk_bytes["node-1"] += 20_000 * sample.order_count
@@ -53,6 +54,7 @@ def test_a_slow_growth_of_each_quantity_is_found():
         "web, process 1: MB of memory",
         "web, process 1: open files",
         "web, process 1: threads",
+        "all nodes: open files",
         "processes",
         "ms until an order is answered",
         "ms of processor time for an order",
