@@ -12,7 +12,7 @@ import pytest
 
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
-from quorate.kernel import seconds
+from quorate.kernel import marks, seconds
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.sql.row_bed import RowBed
@@ -80,7 +80,8 @@ def overlap(seed, schema, programs, query):
 @pytest.mark.parametrize("topic", TOPICS)
 def test_overlapping_statements_have_no_deadlock(topic, seed):
     programs = [partial(work, topic=topic)] * 5
-    balance, left = overlap(seed, SCHEMA, programs, "SELECT coalesce(sum(amount), 0) FROM inbox")
+    with marks.expect("sql: a statement gave up locks before a wait"):
+        balance, left = overlap(seed, SCHEMA, programs, "SELECT coalesce(sum(amount), 0) FROM inbox")
     assert left == balance
 
 
