@@ -55,6 +55,8 @@ def test_tickets_respect_the_state_of_a_session(site):
     site.cluster.start()
     site.shell(f"{MIGRATE}import unittest\nunittest.main('session_cases', argv=['', '-v'])")
 
+    assert site.notes().count("SET TRANSACTION READ ONLY") == 2
+
 
 @pytest.mark.soak
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
