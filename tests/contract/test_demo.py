@@ -5,14 +5,19 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.slow, pytest.mark.real]
 
 
 @pytest.mark.parametrize(
     ("options", "status", "words"),
-    [([], 0, "acknowledged orders exist"), (["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000")],
+    [
+        ([], 0, "acknowledged orders exist"),
+        pytest.param(["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000", marks=pytest.mark.soak),
+    ],
 )
-@pytest.mark.parametrize("rows", [[], ["--postgresql"]], ids=["quorate", "postgresql"])
+@pytest.mark.parametrize(
+    "rows", [[], pytest.param(["--postgresql"], marks=pytest.mark.soak)], ids=["quorate", "postgresql"]
+)
 def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows, options, status, words):
     monkeypatch.setenv("QUORATE_USER", "of-another-cluster")
     monkeypatch.setenv("QUORATE_PASSWORD", "its-password")
