@@ -81,6 +81,11 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
     return name not in SIGNATURES or (is_open and name in (*_SQLITE_OPERATORS, *_SQLITE_FUNCTIONS))
 
 
+def _is_own(call: nodes.FunctionCall, arguments: Sequence[Value]) -> bool:
+    """Return whether a call means a function of the application. Those of hstore keep the calls with their type."""
+    return call.is_foreign and all(one.type.name != "hstore" for one in arguments)
+
+
 def is_built_in(name: str) -> bool:
     """Return whether PostgreSQL has a function of that name which the compiler knows."""
     special = ("count", "min", "max", "coalesce", "greatest", "least", "nullif", "enum_range")
@@ -235,7 +240,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
     elif len(arguments) == 1 and not call.is_foreign and _is_cast(name, arguments[0]):
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
-    elif call.is_foreign or is_left_to_sqlite(name, arguments):
+    elif _is_own(call, arguments) or is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith(("st_", "postgis_")) or name == "pg_notify":
             raise needs_postgresql(f"the function {name}")
         if name == BITS:
