@@ -6,6 +6,10 @@ has the lock BRANCH, every other commit stores its row log in its record, and th
 pages. It uploads its pages without a lock. Only then do other commits wait, for it to replay the last few logs and to
 make its file the new version.
 
+A definition has BRANCH for as long as its transaction is open. A large log does not wait for that. It becomes a second
+branch, which gets the logs of the others through FOLLOW, and stores its own for the first one. It has the lock MERGE
+meanwhile, so the definition cannot commit in between.
+
 If its locks were lost, it finds a commit without a log or a row of its own tables, and fails.
 """
 
@@ -28,6 +32,7 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
 from quorate.sqlcore import (
     Changes,
+    Exclusion,
     Head,
     RowChange,
     RowDiffersError,
@@ -41,6 +46,7 @@ from quorate.sqlcore import (
     replay,
 )
 
+WHOLE_DATABASE: Final = {messages.ALONE: messages.WRITE, messages.DATABASE: messages.WRITE}
 # Other commits are stopped once the branch is at most this many behind, or has tried this often to get there.
 _BEHIND_COUNT_MAX: Final = 8
 _ROUND_COUNT_MAX: Final = 5
@@ -139,6 +145,8 @@ class Branch:
 
     def lock(self, keys: messages.Keys) -> None:
         """Lock some tables, and see all commits that have ended."""
+        if messages.DATABASE in keys:
+            keys = WHOLE_DATABASE | keys
         if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
@@ -186,6 +194,7 @@ class Branch:
     def _replay(self, commits: Iterator[tuple[int, list[RowChange]]]) -> None:
         engine = self._space.engine
         keys = RowKeys(schema := Schema(engine))
+        conflicts: list[tuple[Exclusion, int]] = []
         try:
             with self._space.without_effects():
                 for sequence, changes in commits:
@@ -196,8 +205,10 @@ class Branch:
                     if self._space.uses_own_words(schema, (one.table for one in changes)):
                         raise RowDiffersError("this connection has replaced a function or collation of their table")
                     replay(engine, schema, changes)
-                    for exclusion, _ in conflicts_of(engine, schema, changes):
-                        raise RowDiffersError(exclusion.message)
+                    conflicts += conflicts_of(engine, schema, changes)
+            for exclusion, rowid in conflicts:  # a later part of a large log may have resolved it
+                if exclusion.is_broken_by(engine, rowid):
+                    raise RowDiffersError(exclusion.message)
         except MissingLogError:
             raise not_serializable("its locks were lost, and other transactions have committed meanwhile") from None
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
@@ -214,13 +225,15 @@ class Branch:
     def finish(self, request: messages.LockRequest, tag: bytes, log: RowLog | None = None) -> partial[MergedCommit]:
         """Upload the pages, get the lock COMMIT with a request, and return the commit. It may be called again.
 
-        A log must have all changes of the transaction. It is stored if that helps a follower.
+        A log has all changes of the transaction. It is stored if a branch needs it, or that helps a follower.
         """
         space = self._space
         if self._staged is None:
             self._staged = StagedPages(self._pages, self.origin, space.take_changes(self._pages.new_tag()))
         self._run(self._staged.upload())
-        if log is not None and self._locks.busy_among(keys_of_longer_logs(len(log))):
+        if log is not None and messages.BRANCH not in self._locks.held:
+            self._run(self._staged.upload_log(log.encoded_parts()))
+        elif log is not None and self._locks.busy_among(keys_of_longer_logs(len(log))):
             with contextlib.suppress(DefiniteError):  # such as a lack of space
                 self._run(self._staged.upload_log(log.encoded_parts()))
         space.session.pinned = View(self.origin, (*filter(None, [self._late]), self._staged.changes))
@@ -233,6 +246,10 @@ class Branch:
                 break
         for table in self.indexed:
             self._locks.lock_yielding(table)
+        if messages.MERGE not in self._locks.held:
+            answer = self._locks.ask(messages.LockRequest(keys={messages.MERGE: messages.WRITE}))
+            if answer.sequence > self.applied:  # a large log is replayed before other commits have to wait
+                self._catch_up(space.session.latest_view().head)
         self._catch_up(head := self._pages.to_head(self._locks.ask(request).head))
         late = space.take_changes(tag)
         if self._late is None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
+from quorate.sql.concurrent.branches import Branch
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.transaction import RowTransaction
@@ -92,11 +93,6 @@ def _report(tx: RowTransaction) -> messages.LockRequest:
     return messages.LockRequest(snapshot=tx.space.head.tag, tables=tx.read_tables, written=written)
 
 
-def _is_private(tx: RowTransaction) -> bool:
-    """Return whether only its own connection can replay the log."""
-    return bool(tx.space.log) and tx.space.uses_own_words(tx.space.planner.schema, tx.space.log.tables)
-
-
 def suits_node(tx: RowTransaction) -> bool:
     """Return whether the node may be able to commit a transaction."""
     is_small = len(tx.space.log) <= messages.ROW_COUNT_MAX
@@ -117,7 +113,7 @@ async def _as_attachment(tx: RowTransaction) -> bytes | None:
 def commit_on_node(tx: RowTransaction, attached: bytes | None) -> messages.LockAnswer | None:
     """Have the node commit the rows with the body of a QUORATE.EXEC. Return None if it has not, and never will."""
     space, rows = tx.space, tx.space.log.encoded(messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
-    if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX or _is_private(tx):
+    if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX or space.has_private_log:
         return None
     tx.locks.attached = attached
     if not tx.locks.held:  # only a registration keeps a repeated commit from happening twice
@@ -154,13 +150,16 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
             return merged
         trail_count = len(tx.locks.trail)
         logs = [rows] if _move_to_current(tx, tag).keeps_logs and rows is not None else None
-        if logs and _is_private(tx):  # it waits for the branch that would have to replay it
+        if logs and space.has_private_log:  # it waits for the branch that would have to replay it
             tx.locks.release(trail_count)
             tx.locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.WRITE}))
             tag, logs = pages.new_tag(), None
             _move_to_current(tx, tag)
         if space.counts_violations:
             space.show(space.head)  # SQLite's count is not reliable after a replay
+        if rows is None and messages.BRANCH not in tx.locks.held:  # its holder needs this log
+            check_references(tx)
+            return _finish_with_log(tx, Branch(space, tx.locks), tag)
     check_references(tx)
     assert space.origin.tag == space.head.tag, "the pages are made for the version that the write expects"
     return partial(Commit, pages, space.head, space.take_changes(tag), logs)
@@ -169,20 +168,27 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
 def _maybe_build_as_branch(tx: RowTransaction) -> Callable[[], Commit] | None:
     """Commit a large log without making other commits wait for long. Return None if one of them is in the way."""
     tx.unlocked.confirm(tx.locks)
-    tag, branch = tx.space.session.store.pages.new_tag(), tx.new_branch({}, is_for_commit=True)
+    tag = tx.space.session.store.pages.new_tag()
+    branch = tx.new_branch({messages.MERGE: messages.WRITE}, is_for_commit=True)
     assert branch is not None, "only a statement can use the turn instead"
     tx.orphans.check(bool)
     tx.space.deferrals.check(tx.space.engine, tx.space.deferrals.late, with_deferred=True)
-    request, loss_count = _report(tx), tx.locks.loss_count
-    assert request.written is not None, "a commit is announced"
-    request.keys[messages.COMMIT], request.written.tag = messages.WRITE, tag
+    loss_count = tx.locks.loss_count
     branch.owned = dict.fromkeys(tx.read_tables, branch.applied)
     with contextlib.suppress(SerializationFailure):
-        merged = branch.finish(request, tag, None if _is_private(tx) else tx.space.log)
+        merged = _finish_with_log(tx, branch, tag)
         if tx.locks.loss_count == loss_count:  # otherwise only a replay of its own log shows that it still applies
             return merged
     tx.space.reset()
     return None
+
+
+def _finish_with_log(tx: RowTransaction, branch: Branch, tag: bytes) -> Callable[[], Commit]:
+    request = _report(tx)
+    assert request.written is not None, "a commit is announced"
+    request.keys[messages.COMMIT] = messages.WRITE
+    request.written.tag = tag
+    return branch.finish(request, tag, None if tx.space.has_private_log else tx.space.log)
 
 
 def _move_to_current(tx: RowTransaction, tag: bytes) -> messages.LockAnswer:

@@ -219,7 +219,7 @@ class LockHolder(Attendee):
             clock.is_interrupted |= request.written is None and request.held_at is None and clock.is_unwanted()
             clock.check(f"; it waited for {awaited}")
             if request.written is None and request.held_at is None:
-                clock.on_wait()
+                clock.on_wait(next(iter(answer.busy)))
             if timeout_s == math.inf and now - began >= DEADLOCK_AFTER_S * SECOND and clock.may_hide_deadlock():
                 raise possible_deadlock(f"waited {DEADLOCK_AFTER_S:g} s for {awaited}")
             if now - began >= max(timeout_s * SECOND, _shortest_wait_ns(answer, is_releasing=is_releasing)):

@@ -31,8 +31,8 @@ class StatementClock:
         self.is_unwanted: Callable[[], bool] = bool
         # Whether a wait could be part of a cycle that no coordinator sees.
         self.may_hide_deadlock: Callable[[], bool] = bool
-        # Called regularly during a wait for a lock, which it may end with an error.
-        self.on_wait: Callable[[], object] = bool
+        # Called regularly with the key that a request waits for. It may end the wait with an error.
+        self.on_wait: Callable[[str], object] = bool
 
     def start(self, *, is_schema_change: bool = False) -> None:
         """Begin a statement."""

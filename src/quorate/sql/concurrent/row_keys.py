@@ -184,6 +184,11 @@ def key_of_row(table: TableFacts, rowid: int, values: Values) -> str:
     return messages.row_key(table.name, identity)
 
 
+def key_of_named_row(table: str, name: str) -> str:
+    """Like `key_of_row`, for a table without a rowid whose primary key is one text without a collation."""
+    return messages.row_key(table, _text([name], ["binary"]))
+
+
 def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, Values]], mode: int) -> None:
     """Add the keys of values in parents."""
     for foreign_key, values in references:

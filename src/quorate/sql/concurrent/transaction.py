@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel import marks, seconds
-from quorate.sql.concurrent.branches import Branch, table_keys
+from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, table_keys
 from quorate.sql.concurrent.defaults import Defaults
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
@@ -257,21 +257,9 @@ class RowTransaction:
         if messages.DATABASE in keys:  # the coordinator takes a request for that key as one for the turn
             return None
         try:
-            # It never waits for the one while it has the other, because a large writer of these tables needs BRANCH.
-            while True:
-                self.lock_deferred()
-                for part in filter(None, in_parts(keys)):
-                    locks.ask(messages.LockRequest(keys=part))
-                request = messages.LockRequest(
-                    keys={messages.BRANCH: messages.WRITE}, patience=messages.Patience.NOWAIT
-                )
-                if (answer := locks.ask(request)).advises_turn and not is_for_commit:
-                    locks.release(trail_count)
-                    return None
-                if not answer.busy:
-                    break
+            if not self._maybe_lock_branch(keys, is_for_commit=is_for_commit):
                 locks.release(trail_count)
-                locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.PASS}))
+                return None
             before_commit = len(locks.trail)
             request = messages.LockRequest(snapshot=space.head.tag, tables=self.read_tables)
             request.keys, request.written = {messages.COMMIT: messages.WRITE}, messages.Written({}, {})
@@ -299,6 +287,28 @@ class RowTransaction:
             raise
         self._end_log()
         return Branch(space, locks)
+
+    def _maybe_lock_branch(self, keys: messages.Keys, *, is_for_commit: bool) -> bool:
+        """Lock some keys, and make other commits store their logs. Return False if the turn is advised.
+
+        It never waits for BRANCH while it has the keys, or the other way round, because their holder may need both.
+        """
+        locks = self.locks
+        trail_count = len(locks.trail)
+        while True:
+            self.lock_deferred()
+            for part in filter(None, in_parts(keys)):
+                locks.ask(messages.LockRequest(keys=part))
+            wanted = {messages.BRANCH: messages.WRITE, messages.LARGE_LOGS: messages.WRITE}
+            answer = locks.ask(messages.LockRequest(keys=wanted, patience=messages.Patience.NOWAIT))
+            if not answer.busy:
+                return is_for_commit or not answer.advises_turn
+            if is_for_commit and messages.LARGE_LOGS in answer.busy and not self.space.has_private_log:
+                marks.hit("sql: a large commit passed an open definition")
+                locks.ask(messages.LockRequest(keys={messages.FOLLOW: messages.SHARE}))
+                return True
+            locks.release(trail_count)
+            locks.ask(messages.LockRequest(keys={messages.BRANCH: messages.PASS}))
 
     def _end_log(self) -> None:
         """Note the constraints that the log violates on the current version. Later statements may repair that."""
@@ -354,7 +364,7 @@ class RowTransaction:
         try:
             if locks.held:
                 marks.hit("sql: a transaction with row locks took the turn")
-                locks.ask(messages.LockRequest(keys={messages.DATABASE: messages.WRITE}))
+                locks.ask(messages.LockRequest(keys=dict(WHOLE_DATABASE)))
             else:
                 locks.release(0)
             head = locks.wait_for_turn()

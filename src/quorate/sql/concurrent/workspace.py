@@ -411,6 +411,11 @@ class Workspace:
         own = self.own_words | {"like"} if "case_sensitive_like" in self.file.pragmas.settings else self.own_words
         return bool(own) and any(own & schema.words_for(self.engine, name) for name in tables)
 
+    @property
+    def has_private_log(self) -> bool:
+        """Whether only this connection can replay the log."""
+        return bool(self.log) and self.uses_own_words(self.planner.schema, self.log.tables)
+
     def _has_shadow_rows(self, tables: Iterable[str]) -> bool:
         """Return whether some tables have data of a virtual table. Its module caches that, unaware of replays."""
         return any(map(self.planner.schema.owner_of, tables))

@@ -299,13 +299,13 @@ class ConnectionFunctions:
         rows: list[Any] = self._engine.execute(sql, parameters).fetchall()
         return rows
 
-    def _has_locked(self, table: str) -> bool:
-        """Return whether this transaction has a table to itself, so that another connection would wait for it."""
+    def _has_locked(self, table: str, *rows: str) -> bool:
+        """Return whether this transaction has a table or the key of a row, so that another connection would wait."""
         driver = self._driver()
         if driver is None or driver.tx is None or driver.tx.branch is None:
             return driver is None or self._session.ticket is not None
         return table not in driver.tx.branch.schema.entries or not driver.tx.branch.owned.keys().isdisjoint(
-            (table, messages.DATABASE)
+            (table, *rows, messages.DATABASE)
         )
 
     def _catalog(self) -> Catalog:
@@ -317,7 +317,7 @@ class ConnectionFunctions:
         """Run `nextval`, or `setval` for a value and whether it counts as used."""
         self.settings.require_writable("setval()" if position else "nextval()")
         name = Reader(spelled).table_name()
-        is_here = self._has_locked(sequences.TABLE)
+        is_here = self._has_locked(sequences.TABLE, sequences.key_of_sequence(name))
         if position or is_here:
             self._apart.forget(name)
         try:

@@ -120,17 +120,19 @@ class SequenceConnection:
                 return self._in_transaction(partial(_commit_id, table, keys, lowest))
 
 
-def _check_caller(caller: Callable[[], Driver | None]) -> None:
-    """End a wait if the calling statement has to stop, or if a migration that has the sequences waits for it.
+def _check_caller(caller: Callable[[], Driver | None], key: str) -> None:
+    """End a wait if the calling statement has to stop, or if the migration that is in the way waits for it.
 
     The coordinator cannot see that deadlock, because it does not know that the two connections belong together.
     """
     if (driver := caller()) is None:
         return
     driver.clock.check("; it waited for a sequence")
+    if key == messages.DATABASE:
+        key = messages.ALONE
     locks = driver.tx.holder if driver.tx else None
-    if locks is not None and locks.held and driver.space.session.runner.run(locks.is_awaited_by(sequences.TABLE)):
-        raise deadlock("a transaction that has defined a sequence")
+    if locks is not None and locks.held and driver.space.session.runner.run(locks.is_awaited_by(key)):
+        raise deadlock("a transaction that has locked the sequence")
 
 
 class _CoordinatorChangedError(Exception):

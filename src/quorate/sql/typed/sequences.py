@@ -1,8 +1,12 @@
-"""Sequences. Each is a row of one table, so backups and copies have its position."""
+"""Sequences. Each is a row of one table, so backups and copies have its position.
+
+A definition locks only that row. The steps of the other sequences go on, and its branch replays them.
+"""
 
 from collections.abc import Callable, Container
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from quorate.sql.concurrent.row_keys import key_of_named_row
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlvalues import sql_error
 
@@ -61,7 +65,27 @@ class IdsChange(NamedTuple):
     owned_by: tuple[str, ...] | None
 
 
-_COLUMNS: Final = ", ".join(SequenceRow._fields)
+class SequenceStore(Protocol):
+    """The table of the sequences, as one definition uses it."""
+
+    def read(self) -> dict[str, SequenceRow]:
+        """See `all_sequences`."""
+
+    def maybe_lock(self, *names: str) -> bool:
+        """Lock some sequences. Return False if another definition may have committed since `read`."""
+
+    def write(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """Change the rows of locked sequences."""
+
+
+DEFINITION: Final = (
+    f"CREATE TABLE IF NOT EXISTS {TABLE} ({', '.join(SequenceRow._fields)}, PRIMARY KEY (name)) WITHOUT ROWID"
+)
+
+
+def key_of_sequence(name: str) -> str:
+    """Return what its steps and its definitions lock."""
+    return key_of_named_row(TABLE, name)
 
 
 def all_sequences(run: Run) -> dict[str, SequenceRow]:
@@ -108,14 +132,14 @@ def set_last_id(run: Run, table: str, last: int) -> None:
 
 
 def define_sequence(
-    run: Run, text: str, table_of: Callable[[str], str | None], dropped: Container[str]
+    store: SequenceStore, text: str, table_of: Callable[[str], str | None], dropped: Container[str]
 ) -> list[SequenceChange | IdsChange]:
     """Run CREATE, ALTER or DROP SEQUENCE. The function returns the table whose ids have a name.
 
     DROP also accepts the names in `dropped`.
     """
     changes: list[SequenceChange | IdsChange] = []
-    reader, known = Reader(text), all_sequences(run)
+    reader, known = Reader(text), store.read()
     verb, _ = reader.expect("create", "alter", "drop"), reader.expect("sequence")
     is_lenient = reader.take("if not exists" if verb == "create" else "if exists")
     for name in reader.listed(reader.table_name) if verb == "drop" else [reader.table_name()]:
@@ -142,12 +166,12 @@ def define_sequence(
                 changes.append(
                     SequenceChange(name if verb == "alter" else "", row.name, given.get("owned_by"), given.get("cache"))
                 )
-            # A definition of the table makes this transaction write pages, so that `nextval` sees its change.
-            run(f"CREATE TABLE IF NOT EXISTS {TABLE} ({_COLUMNS}, PRIMARY KEY (name)) WITHOUT ROWID")
-            (current,) = run(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
+            if not store.maybe_lock(name, name if row is None else row.name):
+                return define_sequence(store, text, table_of, dropped)
+            (current,) = store.write(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
             if row is not None:
                 position = row[-2:] if current is None or "restart" in reader.words else current
-                run(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
+                store.write(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
     return changes
 
 

@@ -167,6 +167,6 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
         if last < sequences.new_sequence(name, column.identity_options).start:
             editor.site.define(f"ALTER SEQUENCE {name} RESTART {last + 1}")
         else:
-            sequences.move(editor.site.run, Reader(name).name(), last, is_called=True)
+            sequences.move(editor.query, Reader(name).name(), last, is_called=True)
     column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))
     return with_compiled_values(editor, table, column)

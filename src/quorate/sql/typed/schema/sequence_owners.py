@@ -8,19 +8,25 @@ was dropped with its owner leaves a note without an owner, and one DROP SEQUENCE
 """
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.sql.concurrent.known_listings import keep_listing, known_listing
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import alter_ids, ids_name, rowid_column, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_words_replaced
-from quorate.sql.typed.sequences import TABLE, IdsChange, all_sequences, define_sequence
+from quorate.sql.typed.sequences import (
+    DEFINITION,
+    TABLE,
+    IdsChange,
+    SequenceRow,
+    all_sequences,
+    define_sequence,
+    key_of_sequence,
+)
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
@@ -74,15 +80,25 @@ def owned_sequences(catalog: Catalog, *names: str) -> list[str]:
     return [sequence for sequence, owner in _owners(catalog).items() if owner[: len(wanted)] == wanted]
 
 
-def _run_on_sequences(site: DefinitionSite, sql: str, parameters: Any = ()) -> list[Any]:
-    """Run a statement that creates nothing but the table of the sequences."""
-    space = site.driver.space
-    first_schema = space.head.schema
-    listing = known_listing(space)
-    rows = site.run(sql, parameters)
-    if listing and TABLE in listing.by_name and space.has_definitions and space.head.schema == first_schema:
-        keep_listing(space, listing)
-    return rows
+class _StoredSequences:
+    """See `SequenceStore`."""
+
+    def __init__(self, editor: Editor) -> None:
+        self._editor = editor
+
+    def read(self) -> dict[str, SequenceRow]:
+        return all_sequences(self._editor.site.run)
+
+    def maybe_lock(self, *names: str) -> bool:
+        editor = self._editor
+        was_defining = editor.tx.writes_pages
+        editor.lock(keys=map(key_of_sequence, names))
+        if TABLE not in editor.catalog.by_name:
+            editor.run(DEFINITION)
+        return was_defining
+
+    def write(self, sql: str, parameters: Any = ()) -> list[Any]:
+        return self._editor.query(sql, parameters)
 
 
 def run_sequence_definition(
@@ -90,7 +106,7 @@ def run_sequence_definition(
 ) -> None:
     """Like `define_sequence`, and keep owners and defaults current. For `separate_ids`, see `tables.py`."""
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
-    for change in define_sequence(partial(_run_on_sequences, site), text, table_of, dropped):
+    for change in define_sequence(_StoredSequences(Editor(site, text)), text, table_of, dropped):
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
             if _needs_sequence(editor, change):
