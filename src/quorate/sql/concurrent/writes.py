@@ -17,7 +17,8 @@ from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent import following
 from quorate.sql.concurrent.busy_rows import BusyRows
-from quorate.sql.concurrent.defaults import check_defaults, defaults_of, functions_of
+from quorate.sql.concurrent.defaults import check_defaults
+from quorate.sql.concurrent.fixed_snapshots import UnseenCommits
 from quorate.sql.concurrent.holder import describe_wait
 from quorate.sql.concurrent.key_uses import KeyParts, KeyUse, as_groups
 from quorate.sql.concurrent.large_runs import LargeRunLocks, RunValidity, is_large, lock_newcomers, maybe_carry_over
@@ -26,14 +27,13 @@ from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.read_locks import reader_keys
-from quorate.sql.concurrent.row_keys import key_of_row, merge
+from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.runs import StatementRun, UnloggableError
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.concurrent.visits import Visit, check_actions, check_shared_keys
 from quorate.sql.concurrent.workspace import is_about_foreign_key
-from quorate.sql.databases.errors import lock_timeout, not_serializable
+from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.dbapi.parameters import kept
 from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import Head, TableFacts, View, messages
@@ -81,12 +81,9 @@ class LockingStatement:
         # The rows that it has waited for. As in PostgreSQL, they stay locked even if they no longer match.
         self._awaited: messages.Keys = {}
         self._passed: messages.Keys = {}
-        # The answers which say that a snapshot that has to stay is stale.
-        self._doubts: list[messages.LockAnswer] = []
+        self._unseen = UnseenCommits(transaction, self._passed)
         # The rows that it would have skipped for, under a lenient plan.
         self._obstacles: KeyParts | None = None
-        # The rows that the latest run has failed for.
-        self._refusals: Iterable[messages.Keys] = ()
 
     def execute(self) -> StatementRun:
         """Return the run that counts. After an error, the statement has changed and locked nothing."""
@@ -181,7 +178,7 @@ class LockingStatement:
             space.move(space.head)
             run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
-                obstacles = self._refusals = run.obstacles()
+                obstacles = self._unseen.refusals = run.obstacles()
         if is_large(run, obstacles):
             uses = self._maybe_lock_large(run, obstacles)
         else:
@@ -192,8 +189,8 @@ class LockingStatement:
             if supply.is_cached and supply.era != self._locks.era:
                 supply.drop()
                 return None
-        if self._doubts:
-            self._check_on_current(run)
+        if self._unseen.doubts:
+            self._unseen.check_on_current(run)
         # ROLLBACK TO gives up the locks that protect a result, but the application still knows it.
         may_lose_locks = self._tx.level == SERIALIZABLE and self._tx.savepoints and not run.plan.is_blind
         if not self._may_move and (may_lose_locks or not run.is_decided_by_keys):
@@ -480,84 +477,5 @@ class LockingStatement:
             self._is_fresh, self._obstacles = True, None
             return False
         if answer.head is not None and (answer.has_waited or not answer.busy):
-            self._check_rows(run, answer.changed or {})
-            self._doubts.append(answer)
+            self._unseen.add_doubt(run, answer)
         return not answer.busy
-
-    # -- a snapshot that stays --------
-
-    def _check_rows(self, run: StatementRun, changed: messages.Keys) -> None:
-        """Fail if another transaction has written a row that this run has found, even with the same values."""
-        engine, schema = self._space.engine, self._space.planner.schema
-        rows = (key_of_row(schema.table(engine, one.table), one.old_rowid, one.old) for one in run.changes if one.old)
-        refused = (key for keys in self._refusals for key, mode in keys.items() if mode > messages.PASS)
-        found = {key for key in chain(rows, refused) if key in changed}
-        for key, mode in changed.items():
-            is_found = key in found or messages.REFERENCES + "\0" in key or (key in self._passed and run.error is None)
-            if mode == messages.WRITE and is_found:
-                table = messages.group_of(key).removesuffix(messages.REFERENCES)
-                raise not_serializable(f"another transaction has changed a row of {table}")
-
-    def _check_on_current(self, run: StatementRun) -> None:
-        """Find out whether the run conflicts with later commits, which it cannot see. It stays in effect if not."""
-        space, snapshot, head = self._space, self._space.head, self._tx.head_in(self._doubts[-1])
-        for answer in self._doubts:
-            self._check_rows(run, answer.changed or {})
-        last = self._tx.last_visit
-        has_changed_keys = any("\0" in key for answer in self._doubts for key in answer.changed or ())
-        if last is not None and not has_changed_keys and last.covers(space, run, head):
-            return
-        defaults = defaults_of(space.engine, run.changes) if head.schema != snapshot.schema else {}
-        functions = functions_of(space) if defaults else set()
-        length, reached = len(space.log), list[int]()
-        try:
-            if run.error is None:
-                space.log.extend(run.changes)
-            space.show(
-                head, [(length, partial(check_shared_keys, space, run)), (length, partial(reached.append, length))]
-            )
-            if run.error is not None and not run.is_repeated(run.outcome):
-                raise not_serializable("another transaction has changed the rows for which the statement failed")
-            if run.error is None and defaults:
-                if not functions <= functions_of(space):
-                    raise not_serializable("another transaction has replaced a function")
-                current = defaults_of(space.engine, run.changes)
-                self._tx.old_defaults |= {column: old for column, old in defaults.items() if old != current[column]}
-            if run.error is None and space.has_foreign_keys:
-                check_actions(space, run)
-            if run.error is None:
-                space.check_immediate(run.changes)
-            space.show(snapshot, run.stops_at(length))
-        except BaseException as cause:
-            space.reset()
-            space.head = snapshot
-            space.forget_schema()
-            space.log.cut(length)
-            # A duplicate in the rows of earlier statements, whose locks were lost, is not an error of this one.
-            duplicate = cause.__cause__
-            if reached and isinstance(duplicate, apsw.ConstraintError) and not self._has_looked_first(run, head):
-                raise duplicate from None
-            raise
-        finally:
-            space.log.cut(length)
-        if run.error is None:
-            tables = frozenset(run.changes.tables)
-            if last is not None and last.schema == head.schema:
-                tables |= last.tables
-            self._tx.last_visit = Visit(length + len(run.changes), head.schema, tables)
-
-    def _has_looked_first(self, run: StatementRun, head: Head) -> bool:
-        """Return whether the transaction may have avoided a duplicate if it had seen a later version."""
-        if run.plan.is_lenient or not set(self._tx.read_tables).isdisjoint(run.plan.tables):
-            return True
-        if self._tx.level != SERIALIZABLE or run.plan.is_blind:
-            return False
-        space = self._space
-        snapshot = space.head
-        try:  # the statement itself may look, as INSERT with WHERE NOT EXISTS does
-            space.show(head)
-            return run.maybe_repeat() and run.error is None
-        finally:
-            space.reset()
-            space.head = snapshot
-            space.forget_schema()
