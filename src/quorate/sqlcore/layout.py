@@ -80,6 +80,8 @@ class Record(msgspec.Struct, array_like=True, frozen=True, gc=False):
     logs: list[bytes] | None = None
     # Who has written it, for `quorate backup search`; with their tables if there are several.
     users: dict[str, list[str]] = {}
+    # For a branch without a row log: the tables whose rows or ids it may have changed. None stands for all.
+    tables: list[str] | None = None
 
 
 class ReaderNote(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -33,6 +33,7 @@ class NewVersion:
         self.transactions = b""
         self.logs: list[bytes] | None = None
         self.users: dict[str, list[str]] = {}
+        self.tables: list[str] | None = None
         self._given = changes
         self._pages = pages
         self._base = base
@@ -113,7 +114,7 @@ class NewVersion:
         layout = self._pages.layout
         wall_ms, replaced = self._pages.wall_ms(), b"".join(self._replaced)
         if part == LAST_PART:
-            record = Record(wall_ms, b"", replaced, self.transactions, self.logs, self.users)
+            record = Record(wall_ms, b"", replaced, self.transactions, self.logs, self.users, self.tables)
         else:
             record = Record(wall_ms, b"".join(self._added), replaced)
         puts = {layout.record(self._sequence, self._changes.tag, part): encode(record)}

@@ -173,6 +173,13 @@ class Branch:
         tables = dict.fromkeys([*self.owned, *self._space.recorder.repositioned], messages.WRITE)
         return tables if len(tables) <= messages.KEY_COUNT_MAX else {messages.DATABASE: messages.WRITE}
 
+    def _changed_tables(self) -> list[str] | None:
+        """Return `Record.tables`. A key that ends like REMOVALS is no table, and matches none."""
+        keys = self.tables_with_new_ids()
+        if messages.DATABASE in keys:
+            return None
+        return sorted({*map(messages.group_of, keys), *self._space.log.tables})
+
     def _catch_up(self, head: Head) -> None:
         space = self._space
         if head.sequence < self.applied or head.schema != self.origin.schema:
@@ -256,4 +263,4 @@ class Branch:
             self._late = late
         else:
             self._late.absorb(late)
-        return partial(MergedCommit, self._staged, head, self._late)
+        return partial(MergedCommit, self._staged, head, self._late, self._changed_tables())

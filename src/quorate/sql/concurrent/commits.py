@@ -115,6 +115,8 @@ def commit_on_node(tx: RowTransaction, attached: bytes | None) -> messages.LockA
     space, rows = tx.space, tx.space.log.encoded(messages.ROW_COUNT_MAX, messages.ROWS_BYTES_MAX)
     if rows is None or attached is None or len(attached) > messages.ROWS_BYTES_MAX or space.has_private_log:
         return None
+    if space.missing and space.temporary.has_changes:  # SQLite will commit those, and must not keep a copied schema
+        space.need()
     tx.locks.attached = attached
     if not tx.locks.held:  # only a registration keeps a repeated commit from happening twice
         tx.locks.ask(messages.LockRequest())

@@ -40,7 +40,7 @@ from quorate.sql.concurrent.unlogged import (
 )
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
-from quorate.sql.databases.errors import aborted, ended, to_sqlite
+from quorate.sql.databases.errors import aborted, ended, not_serializable, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
@@ -170,7 +170,7 @@ class Driver:
         if self.is_running:  # from a function of the application
             if kind is not StatementKind.QUERY:
                 raise NotSupportedError("a function that SQL calls can only run queries on the same connection")
-            return run_as_is(self.space.engine, statement.text, items)
+            return self._nested_query(statement, items)
         if kind is StatementKind.CONTROL:
             connection._trace(statement.text, ())
             self.control(statement.text)
@@ -183,6 +183,13 @@ class Driver:
             self.companion.begin_statement(self)
         self.clock.start(is_schema_change=kind in (StatementKind.SCHEMA, StatementKind.OTHER))
         return self.guarded(statement.shown, partial(self._dispatch, connection, statement, kind, items))
+
+    def _nested_query(self, statement: Statement, items: Sequence[Any]) -> Outcome:
+        """Run a query from a function. The calling statement is in progress, so the version has to stay."""
+        space = self.space
+        if space.missing and space.lacks(space.plans.reads_of(space.engine, statement.text, items[0]).needed_tables):
+            raise not_serializable("another transaction has redefined a table that a function reads")
+        return run_as_is(space.engine, statement.text, items)
 
     def guarded(self, text: str, work: Callable[[], T]) -> T:
         """Do some work of the open transaction, if any, and deal with its errors."""
@@ -282,6 +289,7 @@ class Driver:
                 tx.take_turn()
             else:
                 tx.show_current()
+                space.need()
                 if tx.level != READ_COMMITTED:
                     tx.note_result((messages.DATABASE,), None)
         if is_write:

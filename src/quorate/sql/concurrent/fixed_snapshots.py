@@ -7,6 +7,7 @@ from itertools import chain
 import apsw
 
 from quorate.sql.concurrent.defaults import defaults_of, functions_of
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.row_keys import key_of_row
 from quorate.sql.concurrent.runs import StatementRun
@@ -74,6 +75,7 @@ class UnseenCommits:
                 check_actions(space, run)
             if run.error is None:
                 space.check_immediate(run.changes)
+            listing = space.planner.schema.listing
             space.show(snapshot, run.stops_at(length))
         except BaseException as cause:
             space.reset()
@@ -89,9 +91,10 @@ class UnseenCommits:
             space.log.cut(length)
         if run.error is None:
             tables = frozenset(run.changes.tables)
-            if last is not None and last.schema == head.schema:
-                tables |= last.tables
-            self._tx.last_visit = Visit(length + len(run.changes), head.schema, tables)
+            if last is not None:
+                difference = SchemaDifference(last.listing, listing)
+                tables |= {one for one in last.tables if not difference.concerns([one])}
+            self._tx.last_visit = Visit(length + len(run.changes), head.schema, listing, tables)
 
     def _has_looked_first(self, run: StatementRun, head: Head) -> bool:
         """Return whether the transaction may have avoided a duplicate if it had seen a later version."""

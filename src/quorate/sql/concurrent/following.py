@@ -13,11 +13,11 @@ A log that is too large for a record is stored in pages. That pays only if a fol
 follower also shares a key for the magnitude of its length, and a large commit asks whether a greater one is in use.
 
 Following only saves time. The workspace replays its own log on the new version, which becomes its origin, if that is
-the shorter one. It also does so if a commit has no log: one that has changed the schema, came just before the lock was
-granted, or went through an earlier coordinator.
+the shorter one. It also does so if a commit has no log: one that came just before the lock was granted, or went
+through an earlier coordinator. For changes of the schema, see `foreign_definitions.py`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
@@ -59,18 +59,27 @@ def log_pages(parts: Iterable[bytes], tag: bytes) -> Iterator[tuple[bytes, bytes
         yield page_name(_LOG_LEVEL, number, tag), piece
 
 
-def commits_between(session: Session, after: int, until: int) -> Iterator[tuple[int, list[RowChange]]]:
-    """Yield the sequence and the changed rows of each commit in a span; a large one in parts. Raise MissingLogError."""
+def commits_between(
+    session: Session, after: int, until: int, skip: Callable[[list[str]], None] | None = None
+) -> Iterator[tuple[int, list[RowChange]]]:
+    """Yield the sequence and the changed rows of each commit in a span; a large one in parts. Raise MissingLogError.
+
+    `skip` gets the tables of a commit that has stored only those.
+    """
     for start in range(after, until, _RECORD_COUNT):
         end = min(until, start + _RECORD_COUNT)
         records = session.runner.run(records_between(session.store.pages, start, end))
-        if len(records) != end - start or any(one.logs is None and not _log_names(one) for one in records.values()):
+        if len(records) != end - start:
             raise MissingLogError
         for sequence, record in records.items():
             if record.logs is not None:
                 yield sequence, _changes_in(record.logs)
-            else:
+            elif _log_names(record):
                 yield from ((sequence, _changes_in([part])) for part in _stored_parts(session, record))
+            elif skip is not None and record.tables is not None:
+                skip(record.tables)
+            else:
+                raise MissingLogError
 
 
 def _changes_in(logs: list[bytes]) -> list[RowChange]:

@@ -17,6 +17,7 @@ import apsw
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel import marks
 from quorate.sql.concurrent.following import MissingLogError, commits_between
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
 from quorate.sql.concurrent.holder import describe_wait
 from quorate.sql.concurrent.key_uses import KeyParts, KeyUses
 from quorate.sql.concurrent.new_ids import lowest_new_id
@@ -205,8 +206,12 @@ def maybe_carry_over(space: Workspace, run: StatementRun) -> bool:
     Another run would take as long, so the coordinator would again know nothing about its snapshot.
     """
     head = current_head(space.session)
-    if not run.plan.logs_all_locks or head.schema != space.head.schema:
+    if not run.plan.logs_all_locks:
         return False
+    if head.schema != space.head.schema:
+        difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))
+        if difference.replaces_function or difference.concerns([*run.plan.tables, *run.changes.tables]):
+            return False
     try:
         run.show_on(head)
         if space.has_foreign_keys:

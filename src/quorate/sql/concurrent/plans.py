@@ -58,6 +58,7 @@ class Plan:
     has_virtual_tables: bool = False
     may_fail_halfway: bool = False
     reads_temporary: bool = False
+    reads_catalog: bool = False
     # Whether its outcome depends only on the keys that it locks: always, or if it finds its one row.
     is_blind: bool = False
     is_by_key: bool = False
@@ -79,6 +80,11 @@ class Plan:
     outer: list[int] = field(default_factory=list)
     # Those that it has to lock as a whole.
     locked_tables: list[str] = field(default_factory=list)
+
+    @property
+    def needed_tables(self) -> tuple[str, ...]:
+        """See `Workspace.need`. The catalog shows sequences, and the sizes of tables."""
+        return (*self.tables, messages.DATABASE) if self.reads_catalog else self.tables
 
     @property
     def logs_all_locks(self) -> bool:
@@ -159,21 +165,24 @@ class Planner:
                 plan.is_loggable &= not root  # the second operand says whether it writes
             elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
                 plan.may_fail_halfway = True
-            elif code in ("VOpen", "VUpdate") and not self._reads_no_table(engine, operand):
-                names[messages.DATABASE], plan.has_virtual_tables = None, True
+            elif code in ("VOpen", "VUpdate") and not self._is_function(engine, operand, "json_each", "[]"):
+                if self._is_function(engine, operand, "pg_catalog", "pg_class"):
+                    plan.reads_catalog = True
+                else:
+                    names[messages.DATABASE], plan.has_virtual_tables = None, True
+            elif code == "Function" and operand.startswith("pg_catalog("):
+                plan.reads_catalog = True
         plan.tables = tuple(names)
         plan.is_loggable &= all(table.is_loggable for table in written)
         plan.has_triggers = any(table.has_triggers for table in written)
         plan.has_foreign_keys = any(table.references or table.referrers for table in written)
         return plan, list(written)
 
-    def _reads_no_table(self, engine: apsw.Connection, address: str) -> bool:
-        """Return whether a virtual table is a function that reads nothing but its argument, or the schema."""
-        for name, argument in (("json_each", "[]"), ("pg_catalog", "pg_class")):
-            if name not in self.schema.entries:
-                with suppress(apsw.SQLError):  # only an engine with the library has the catalog
-                    if address in [row[5] for row in instructions(engine, f"SELECT 1 FROM {name}('{argument}')", ())]:
-                        return True
+    def _is_function(self, engine: apsw.Connection, address: str, name: str, argument: str) -> bool:
+        """Return whether a virtual table is a certain function."""
+        if name not in self.schema.entries:
+            with suppress(apsw.SQLError):  # only an engine with the library has the catalog
+                return address in [row[5] for row in instructions(engine, f"SELECT 1 FROM {name}('{argument}')", ())]
         return False
 
     def _new_plan(self, engine: apsw.Connection, text: str, parameters: Any) -> Plan:

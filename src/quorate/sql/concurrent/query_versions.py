@@ -41,6 +41,7 @@ def show_in(tx: RowTransaction, text: str, parameters: Any) -> None:
     tx.show_current()
     if tx.space.session.heeds_locks and _maybe_lock_reads(tx, _tables_of(tx.space, text, parameters)):
         tx.show_current()
+    tx.space.need()
 
 
 def wait_on_branch(tx: RowTransaction, branch: Branch, text: str, parameters: Any) -> None:
@@ -80,6 +81,9 @@ def _show_with_log(tx: RowTransaction, text: str, parameters: Any) -> None:
     answer = tx.locks.ask_or_release(request)
     if answer.head is not None:
         space.move(tx.head_in(answer))
+    if space.missing:
+        space.check_schema()
+        space.need(space.plans.reads_of(space.engine, text, parameters).needed_tables)
 
 
 def _tables_of(space: Workspace, text: str, parameters: Any) -> Iterable[str]:

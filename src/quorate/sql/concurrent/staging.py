@@ -108,10 +108,11 @@ class _WholeFile(Changes):
 class MergedCommit(Commit):
     """Makes the file of a branch the version after `base`. The branch has replayed all commits up to that one."""
 
-    def __init__(self, staged: StagedPages, base: Head, late: Changes) -> None:
+    def __init__(self, staged: StagedPages, base: Head, late: Changes, tables: list[str] | None) -> None:
         self._staged, self._late = staged, late
         super().__init__(staged.pages, base, file := _WholeFile(base, staged.changes, late))
         self._changes = file  # its freed pages are zeros already
+        self.tables = tables
 
     @property
     def is_cleanup(self) -> bool:

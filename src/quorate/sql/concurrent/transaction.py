@@ -275,6 +275,7 @@ class RowTransaction:
             # See `following.py` for lost locks. The savepoints of a branch that goes on must be on its origin.
             if is_reusable and is_for_commit and self.level == READ_COMMITTED and not locks.loss_count:
                 space.move(head)
+                space.need()
             else:
                 if space.origin.tag != head.tag or not is_reusable:
                     space.reset()

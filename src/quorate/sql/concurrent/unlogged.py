@@ -99,5 +99,6 @@ def maybe_prepare_temporary(tx: RowTransaction, statement: Statement, parameters
         tx.show_current()
         if tx.level != READ_COMMITTED:
             tx.note_result(tables, None)
+    space.need(space.plans.reads_of(space.engine, text, parameters).needed_tables)
     space.temporary.has_changes = True
     return True

@@ -3,10 +3,11 @@
 from typing import NamedTuple
 
 from quorate.sql.concurrent import following
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import Head, has_orphan, identity_of, read_row, removed_parents
+from quorate.sqlcore import Head, SchemaListing, has_orphan, identity_of, read_row, removed_parents
 
 
 class Visit(NamedTuple):
@@ -14,6 +15,7 @@ class Visit(NamedTuple):
 
     log_length: int
     schema: bytes
+    listing: SchemaListing
     # Those whose defaults were compared with that schema.
     tables: frozenset[str]
 
@@ -26,8 +28,12 @@ class Visit(NamedTuple):
         """
         if not following.ROW_COUNT_MIN <= len(space.log) < 2 * self.log_length:
             return False
-        if head.schema != self.schema or not self.tables.issuperset(run.changes.tables):
+        if not self.tables.issuperset(run.changes.tables):
             return False
+        if head.schema != self.schema:
+            difference = SchemaDifference(self.listing, listing_of(space.session, head))
+            if difference.replaces_function or difference.concerns(run.changes.tables):
+                return False
         return run.error is None and run.plan.logs_all_locks
 
 

@@ -7,7 +7,8 @@ instead; see `following.py`.
 
 import contextlib
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import apsw
@@ -16,6 +17,7 @@ from quorate.kernel import marks
 from quorate.sql.concurrent import following
 from quorate.sql.concurrent.cached_ids import CachedIds
 from quorate.sql.concurrent.deferrals import Deferrals
+from quorate.sql.concurrent.foreign_definitions import STATISTICS, SchemaDifference, listing_of, term_tables
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.plans import Planner
@@ -37,6 +39,7 @@ from quorate.sqlcore import (
     View,
     broken_reference,
     conflicts_of,
+    folded,
     messages,
     replay,
 )
@@ -75,6 +78,9 @@ class Workspace:
         self.head = Head()
         self.origin = self.head
         self.log = RowLog()
+        # See `foreign_definitions.py`. Only the first has folded names. It is empty only if nothing was left out.
+        self.missing: set[str] = set()
+        self._needed: set[str] = set()
         # SQLite knows number N as `qN`.
         self.savepoints: list[LogMark] = []
         self.defers_all = False
@@ -90,6 +96,8 @@ class Workspace:
         self.expected_schema: bytes | None = None
         # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
         self.has_definitions, self.definition_count = False, 1
+        # How many runs in a row had a snapshot that the coordinator no longer knew, as after each definition.
+        self.forgotten_count = 0
         self.own_listing: tuple[object, SchemaListing] | None = None
         self._planner: tuple[bytes, Planner] | None = None
         self._own_plans: tuple[int, Planner] | None = None
@@ -108,7 +116,9 @@ class Workspace:
             self.run("SELECT 1 FROM main.sqlite_schema LIMIT 0")  # makes SQLite read a changed schema
             store = self.session.store
             known = store.planner
-            if known is None or known[0] != self.head.schema:
+            if self.missing:  # its tables may begin on other pages than for the other connections
+                known = (self.head.schema, Planner(Schema(self.engine)))
+            elif known is None or known[0] != self.head.schema:
                 known = store.planner = (self.head.schema, Planner(Schema(self.engine, listing=known_listing(self))))
             self._planner = known
         return self._planner[1]
@@ -196,22 +206,37 @@ class Workspace:
         """Replay the commits up to a version, if that is possible and cheaper. Otherwise SQLite may be rolled back."""
         if len(self.log) < following.ROW_COUNT_MIN:
             return False
-        if head.schema != self.head.schema or not 0 < head.sequence - self.head.sequence <= len(self.log):
+        if head.format != self.head.format or not 0 < head.sequence - self.head.sequence <= len(self.log):
             return False
         self.finish_queries()
         schema = self.planner.schema
+        difference = None
+        if head.schema != self.head.schema:
+            difference = SchemaDifference(schema.listing, listing_of(self.session, head))
+            if not (difference.can_be_copied and self._may_miss(difference.tables)):
+                return False
         left_count = max(len(self.log), following.FOREIGN_COUNT_MIN)
+        skip = partial(self._note_missing, schema)
         try:
             with (
                 contextlib.suppress(following.MissingLogError, RowDiffersError, apsw.ConstraintError, apsw.SQLError),
                 self.without_effects(),
             ):
-                for _, changes in following.commits_between(self.session, self.head.sequence, head.sequence):
-                    tables = {one.table: None for one in changes}
-                    left_count -= len(changes)
+                if difference is not None:
+                    skip(difference.tables)
+                for _, logged in following.commits_between(self.session, self.head.sequence, head.sequence, skip):
+                    names = {one.table: None for one in logged}
+                    tables = [one for one in names if schema.stored_table(one) and folded(one) not in self.missing]
+                    changes = [one for one in logged if one.table in tables]
+                    left_count -= len(logged)
                     if left_count < 0 or self.uses_own_words(schema, tables) or self._has_shadow_rows(tables):
                         return False
                     replay(self.engine, schema, changes)
+                if difference is not None:
+                    marks.hit("sql: a long transaction copied definitions")
+                    self.note_definition()
+                    difference.copy_to(self.engine)
+                    self.forget_schema()
                 marks.hit("sql: a long transaction followed other commits")
                 self._advance_savepoints(head)
                 self.head = head
@@ -219,6 +244,29 @@ class Workspace:
             if self.head is not head:  # SQLite has a part of these commits
                 self.reset()
         return self.head is head
+
+    def _may_miss(self, tables: set[str]) -> bool:
+        """A function of the application may query any table. A copied index would prefer a temporary table."""
+        if self.temporary.exist and not tables.isdisjoint(self.schema_of("temp").entries):
+            return False
+        return not self.own_words and tables.isdisjoint(map(folded, [*self._needed, *self.log.tables]))
+
+    def _note_missing(self, schema: Schema, tables: Iterable[str]) -> None:
+        names = set(map(folded, tables))
+        if not self._may_miss(names):
+            raise following.MissingLogError
+        self.missing.update(names, STATISTICS, *(term_tables(schema.listing, name) for name in names))
+
+    def lacks(self, tables: Collection[str]) -> bool:
+        """Return whether one of some tables is missing. DATABASE stands for all."""
+        return bool(self.missing) and (messages.DATABASE in tables or not self.missing.isdisjoint(map(folded, tables)))
+
+    def need(self, tables: Collection[str] = (messages.DATABASE,)) -> None:
+        """Make sure that the shown version has the rows of some tables; by default of all."""
+        self._needed.update(tables)
+        if self.lacks(tables):
+            self.reset()
+            self.rebase(self.head)
 
     def _advance_savepoints(self, head: Head) -> None:
         """Set the savepoints without later changes again, so that a rollback to them keeps the followed commits."""
@@ -461,6 +509,11 @@ class Workspace:
                 self.run("ROLLBACK")
             if self.log and self.replayed_count:
                 self.file.forget_content()
+        if self.missing:  # the origin may have another schema
+            self.missing.clear()
+            self.session.pinned = View(self.head)
+            self.forget_schema()
+            self.definition_count += 1
 
     def clear(self) -> None:
         """End a transaction, or a query outside of one."""
@@ -479,6 +532,7 @@ class Workspace:
             self.recorder.repositioned.clear()
             self.log, self.savepoints, self.defers_all = RowLog(), [], False
             self.replayed_count = 0
+            self._needed.clear()
             self.session.stop_writing()
             if self.file.level == apsw.SQLITE_LOCK_NONE:
                 self.session.stop_reading()
@@ -490,4 +544,4 @@ class Workspace:
         if self.engine.in_transaction:
             versions = [self.origin, *(one.head for one in self.savepoints), self.head]
             assert versions == sorted(versions, key=lambda one: one.sequence), "it follows only later commits"
-            assert self.origin.schema == self.head.schema, "it follows no change of the schema"
+            assert self.origin.schema == self.head.schema or self.missing, "a copied schema is never committed"

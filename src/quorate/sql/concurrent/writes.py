@@ -41,6 +41,7 @@ from quorate.sqlcore import Head, TableFacts, View, messages
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _NOWAIT: Final = messages.Patience.NOWAIT
 _YIELD_COUNT_MAX: Final = 20
+_FORGOTTEN_COUNT_MAX: Final = 3
 _REFUSAL_COUNT_MAX: Final = 20
 _IN_MEMORY_COUNT_MAX: Final = 10_000
 _ABOUT_OTHER_ROWS: Final = (
@@ -89,7 +90,9 @@ class LockingStatement:
         """Return the run that counts. After an error, the statement has changed and locked nothing."""
         trail_count = self._trail_count
         self._space.finish_queries()
-        self._is_fresh = self._tx.show_recent()
+        if self._is_outrun:
+            self._tx.show_current()
+        self._is_fresh = self._tx.show_recent() or self._is_outrun
         try:
             while (run := self._try_version()) is None:
                 marks.hit("sql: a statement ran again")
@@ -104,7 +107,16 @@ class LockingStatement:
             if self._run is not None and (table := self._run.plan.inserted) and self._run.plan.cache_count > 1:
                 self._space.cached_ids.take_back(table.name, self._run.ids[table])
         self._locks.release(trail_count, self._kept | self._awaited)
+        self._space.forgotten_count = 0
         return run
+
+    @property
+    def _is_outrun(self) -> bool:
+        """Whether definitions commit faster than it runs. It is then validated by its rows, as a large one is.
+
+        The workspace counts, because a typed statement begins again for each new schema.
+        """
+        return self._space.forgotten_count >= _FORGOTTEN_COUNT_MAX
 
     def _undo(self) -> None:
         if self._run is not None:
@@ -132,6 +144,7 @@ class LockingStatement:
         plan = space.plans.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable or (space.temporary.exist and space.hides_tables):
             raise UnloggableError
+        space.need(plan.needed_tables)
         # The planner may have dropped its plans meanwhile. The run has to stay, because it has the ids.
         if self._run is None or self._schema != space.head.schema:
             self._run, self._schema = StatementRun(space, plan, self._items, self._steps), space.head.schema
@@ -179,7 +192,7 @@ class LockingStatement:
             run.name_foreign_key()
             if getattr(run.error, "extendedresult", None) in _ABOUT_OTHER_ROWS or is_about_foreign_key(run.error):
                 obstacles = self._unseen.refusals = run.obstacles()
-        if is_large(run, obstacles):
+        if is_large(run, obstacles) or self._is_outrun:
             uses = self._maybe_lock_large(run, obstacles)
         else:
             uses = self._maybe_lock_small(run, obstacles)
@@ -471,6 +484,8 @@ class LockingStatement:
     def _stays_valid(self, run: StatementRun, answer: messages.LockAnswer) -> bool:
         if answer.head is not None and self._may_move:
             run.undo()
+            if answer.changed is None:
+                self._space.forgotten_count += 1
             self._space.move(self._tx.head_in(answer))
             if answer.has_waited:
                 self._awaited |= run.remaining_rows(answer.changed or {})

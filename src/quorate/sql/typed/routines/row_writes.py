@@ -54,6 +54,7 @@ def hold_definition(services: Services, table: str) -> None:
             tx.show_current()
         elif not tx.has_turn and not services.state.call_depth:  # LOCK TABLE shows no version after its wait
             tx.show_current()
+        tx.space.need([table])
 
     services.driver.guarded("", hold)
 
