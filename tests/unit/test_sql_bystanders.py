@@ -161,7 +161,7 @@ def test_nextval_does_not_outwait_a_migration_that_waits_for_its_caller(site, ty
     one, migration, _ = typed
     one.execute("CREATE SEQUENCE numbers")
     one.execute(f"BEGIN; {ADD}")
-    waiting = queued(site, migration, "BEGIN; CREATE SEQUENCE others; ALTER TABLE shops ADD m int", 1)
+    waiting = queued(site, migration, "BEGIN; ALTER SEQUENCE numbers RESTART; ALTER TABLE shops ADD m int", 1)
     with pytest.raises(Deadlock, match="sequence"):
         one.execute("INSERT INTO notes VALUES (nextval('numbers'))")
     waiting.result()

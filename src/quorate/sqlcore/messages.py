@@ -194,7 +194,7 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     holder: str = ""
     # Whether the commit that this answer allows must store its row log.
     keeps_logs: bool = False
-    # With the lock BRANCH: the last branch has lost a deadlock. This one may repeat it, and is to take the turn.
+    # With BRANCH: a branch that began with the same statement has lost a deadlock. This one is to take the turn.
     advises_turn: bool = False
     # After a commit with attached commands: their replies, unless they were lost.
     replies: list[Any] | None = None
@@ -272,6 +272,16 @@ class Termination(msgspec.Struct, array_like=True, tag=11, gc=False):
     id: _Text
 
 
+class ReadQuestion(msgspec.Struct, array_like=True, tag=12, gc=False):
+    """Asks which transaction keeps readers from a table. The answer is its id, UNSETTLED, or empty."""
+
+    table: str
+
+
+UNSETTLED: Final = b"?"
+"""A holder may still come to take its lock again, after an election."""
+
+
 class ShownTransaction(msgspec.Struct, gc=False):
     """An open transaction, for operators."""
 
@@ -306,7 +316,7 @@ class Activity(msgspec.Struct, gc=False):
     slowest: list[SlowStatement]
 
 
-Request: TypeAlias = LockRequest | End | Heartbeat | Inquiry | Termination
+Request: TypeAlias = LockRequest | End | Heartbeat | Inquiry | Termination | ReadQuestion
 encode: Final = msgspec.msgpack.encode
 REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 LOCK_ANSWERS: Final = msgspec.msgpack.Decoder(LockAnswer)

@@ -192,21 +192,29 @@ def filled(form, rng, **given):
     return " ".join(form.format(**given, **values).split())
 
 
-def generate(seed, topics=TOPICS):
-    rng = random.Random(seed)
-    topic = rng.choice([*topics, *(one for one in ("rows", "foreign keys") if one in topics)])
-    (tables, statements), child = topics[topic], rng.choice(CHILDREN)
-    numbers, programs = iter(range(5, 100)), []
-    for _ in range(rng.choice([2, 3])):
-        forms = rng.choices(statements, k=rng.randint(1, 4))
-        program = [filled(form, rng, n=next(numbers), child=child) for form in forms]
+def interleaved(statements, rng):
+    """Return the steps for the statements of each session, with savepoints and ends."""
+    programs = []
+    for program in statements:
         if rng.random() < 0.25:
             start, end = sorted(rng.sample(range(len(program) + 1), 2))
             program[start:end] = ["SAVEPOINT s", *program[start:end], rng.choice(["ROLLBACK TO s"] * 3 + ["RELEASE s"])]
         programs.append([*program, "COMMIT" if rng.random() < 0.8 else "ROLLBACK"])
     order = [session for session, program in enumerate(programs) for _ in program]
     rng.shuffle(order)
-    steps = [(session, programs[session].pop(0)) for session in order]
+    return [(session, programs[session].pop(0)) for session in order]
+
+
+def generate(seed, topics=TOPICS):
+    rng = random.Random(seed)
+    topic = rng.choice([*topics, *(one for one in ("rows", "foreign keys") if one in topics)])
+    (tables, statements), child = topics[topic], rng.choice(CHILDREN)
+    numbers = iter(range(5, 100))
+    programs = (
+        [filled(form, rng, n=next(numbers), child=child) for form in rng.choices(statements, k=rng.randint(1, 4))]
+        for _ in range(rng.choice([2, 3]))
+    )
+    steps = interleaved(programs, rng)
     level = rng.choice([READ_COMMITTED, *LEVELS])
     return Scenario(f"seed {seed}, {topic}", level, [table.format(child=child) for table in tables], steps)
 

@@ -51,7 +51,9 @@ class Coordinator:
         self.turn = SharedTurn(site, self.locks, self.close)
         self._heads = Heads(site)
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
-        self._has_failed_branch = False
+        # The statements that began the latest branch, and the latest one that has lost a deadlock.
+        self._branch_statement = ""
+        self._failed_statement: str | None = None
         self._name = f"{site.env.node}.{site.clock.now():x}"
         self._idle_count = 0
 
@@ -78,6 +80,8 @@ class Coordinator:
             reply(messages.encode(self.waits.activity()))
         elif isinstance(request, messages.Termination):
             reply(self._terminate(request.id, None if right == b"admin" else user))
+        elif isinstance(request, messages.ReadQuestion):
+            reply(self._excluder_of_readers(request.table))
         elif right == b"read":
             reply(ReplyError("NOPERM", "locks are requested with QUORATE.SQL"))
         elif not _is_within_limits(request) or len(attached) > messages.ROWS_BYTES_MAX:
@@ -123,6 +127,12 @@ class Coordinator:
         if heartbeat.asker:
             answer.holder = self.waits.holder(self.transactions.get((user, heartbeat.asker)))
         return answer
+
+    def _excluder_of_readers(self, table: str) -> bytes:
+        for one, mode in self.locks.holders.get(table + messages.READERS, {}).items():
+            if mode >= messages.LOCK:
+                return one.id
+        return messages.UNSETTLED if self.site.clock.now() < self.site.reclaims_until else b""
 
     def _terminate(self, name: str, user: str | None) -> Reply:
         """End a transaction of one user, or of any. Clients choose the ids, so two users can have the same one."""
@@ -277,7 +287,8 @@ class Coordinator:
         if not self.locks.maybe_wait(one, key, mode):
             marks.hit("sql: a deadlock was found")
             self.site.statistics.deadlock_count += 1
-            self._has_failed_branch |= messages.BRANCH in one.held
+            if messages.BRANCH in one.held:
+                self._failed_statement = self._branch_statement
             self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self.waits.holder(one, (key, mode))))
         return False
 
@@ -323,7 +334,10 @@ class Coordinator:
             recent.announce(announced.tag, [announced])
             answer.keeps_logs = self.turn.needs_logs
         elif request.keys.get(messages.BRANCH) == messages.WRITE:
-            answer.advises_turn, self._has_failed_branch = self._has_failed_branch, False
+            self._branch_statement = one.statement
+            if one.statement == self._failed_statement:
+                answer.advises_turn = True
+                self._failed_statement = None
         elif request.wanted_ids and answer.changed is not None:
             answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
         if request.pack and not busy:

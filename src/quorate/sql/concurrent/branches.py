@@ -139,6 +139,7 @@ class Branch:
         self.may_rebuild = True
         self._space, self._locks = space, locks
         self._pages, self._run = space.session.store.pages, space.session.runner.run
+        self._first_keys = set(locks.held)
         self._staged: StagedPages | None = None
         # What it has replayed after the upload.
         self._late: Changes | None = None
@@ -152,14 +153,21 @@ class Branch:
         self._catch_up(self._space.session.latest_view().head)
         self.owned = dict.fromkeys(keys, self.applied) | self.owned
 
-    def release_tables(self, trail_count: int) -> None:
-        """Give up the tables that it has locked since a savepoint, after a rollback to that.
+    def would_wait_for(self, keys: messages.Keys) -> bool:
+        """Return whether `lock` has to wait. Otherwise it has the keys already."""
+        if keys.keys() <= self.owned.keys() or messages.DATABASE in keys:
+            return False
+        return bool(self._locks.ask(messages.LockRequest(keys=keys, patience=messages.Patience.NOWAIT)).busy)
 
-        A key that it has first shared since then stays. It is the group of parents that earlier rows need.
+    def release_tables(self, trail_count: int) -> None:
+        """Give up what it has locked since a savepoint, after a rollback to that.
+
+        The keys with which the branch began stay, except for its tables. They include the parents of earlier rows.
         """
         held = self._locks.held
         counts = Counter(key for key, _ in self._locks.trail[trail_count:])
-        freed = {key for key in self.owned if counts[key] == 1 and key != messages.DATABASE}
+        freed = {key for key in counts if key not in self._first_keys or (key in self.owned and counts[key] == 1)}
+        freed -= WHOLE_DATABASE.keys()
         if freed:
             self.owned = {key: since for key, since in self.owned.items() if key not in freed}
             self._locks.release(trail_count, {key: held[key] for key in counts if key not in freed})

@@ -19,6 +19,7 @@ from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.estimates import Estimates
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.impatient_queries import maybe_lock_rows
 from quorate.sql.concurrent.item_batches import ItemBatches
 from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
 from quorate.sql.concurrent.limits import StatementClock
@@ -410,6 +411,9 @@ class Driver:
                 if locking.has_rolled_back:
                     self._roll_back()
         self._is_undoable = False
+        if tx is not None and tx.branch is not None and is_plain and kind is StatementKind.LOCKING:  # noqa: SIM102
+            if (found := maybe_lock_rows(tx, tx.branch, text, items)) is not None:
+                return found
         is_locking = kind is not StatementKind.SCHEMA and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text))
         text = without_clauses(text) if is_locking else text
         is_ready = is_temporary or (

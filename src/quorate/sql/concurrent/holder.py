@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import math
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice, takewhile
 from typing import Final
 
@@ -21,7 +21,7 @@ from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.presence import BEAT_S, ENDED_BY_OPERATOR, Attendee
 from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import deadlock, ended, lock_timeout, not_serializable, possible_deadlock
-from quorate.sql.databases.keys import PASSING, RETRY_S
+from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.turn import WAIT_S_MIN, Busy
@@ -166,6 +166,26 @@ class LockHolder(Attendee):
                 raise lock_timeout(f"waited {self._session.timeout_s:g} s (timeout) for the writers of {table}")
             self._session.runner.run(asyncio.sleep(wait_s))
             wait_s *= _WAIT_GROWTH
+
+    def outwait_holder(self, table: str) -> None:
+        """Wait without a lock until the present holder of ACCESS EXCLUSIVE has ended, even if another one follows."""
+        session = self._session
+        awaited = f"LOCK TABLE on {table}"
+        deadline_ns = self._clock.now() + session.timeout_s * SECOND
+        question = partial(self._presence.ask, messages.ReadQuestion(table))
+        first = messages.UNSETTLED
+        with contextlib.suppress(Refused):  # an earlier coordinator does not know the question
+            while holder := session.runner.run(repeated(self._presence.pages.db, question)):
+                if first == messages.UNSETTLED:
+                    first = holder
+                elif holder not in (first, messages.UNSETTLED):
+                    return
+                if first != messages.UNSETTLED and self._clock.now() >= deadline_ns:
+                    raise lock_timeout(f"waited {session.timeout_s:g} s (timeout) for {awaited}")
+                session.runner.run(asyncio.sleep(_FIRST_WAIT_S))
+                self._clock.note_wait(seconds(_FIRST_WAIT_S))
+                self._clock.is_interrupted |= self._clock.is_unwanted()
+                self._clock.check(f"; it waited for {awaited}")
 
     def wait_for_turn(self) -> Head:
         """Get the turn within the limits of the running statement, and return the current version."""

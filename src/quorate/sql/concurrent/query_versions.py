@@ -3,7 +3,6 @@
 An empty text stands for a query whose tables cannot be found out.
 """
 
-import contextlib
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -94,9 +93,12 @@ def _tables_of(space: Workspace, text: str, parameters: Any) -> Iterable[str]:
 
 
 def _wait_for(space: Workspace, locks: LockHolder, tables: list[str]) -> None:
-    """Lock some tables. A client that cannot write gets no lock, and reads the committed rows."""
+    """Lock some tables. A client that cannot write gets no lock, so that it stops no writer, and only waits."""
     session = space.session
-    with contextlib.suppress(Denied, DiskFull):
+    try:
         locks.ask_or_release(messages.LockRequest(keys=reader_keys(tables)))
-        # A holder writes the note while it has the lock, so the one that has written these times has ended.
-        session.store.ended_locks |= {table: session.lock_times.get(table, 0) for table in tables}
+    except (Denied, DiskFull):
+        for table in tables:
+            locks.outwait_holder(table)
+    # A holder writes the note while it has the lock, so the one that has written these times has ended.
+    session.store.ended_locks |= {table: session.lock_times.get(table, 0) for table in tables}

@@ -13,6 +13,7 @@ import apsw
 import msgspec
 
 from quorate.sql.concurrent.busy_rows import BusyRows
+from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
@@ -34,6 +35,7 @@ from quorate.sqlcore import (
     removed_parents,
 )
 
+_REFUSAL_COUNT_MAX: Final = 20
 _CONFLICTS: Final = msgspec.msgpack.Decoder(list[tuple[int, messages.Keys]])
 
 
@@ -51,6 +53,7 @@ class StatementRun:
         self.busy: messages.Keys = {}
         # Set once it has been refused several times.
         self.busy_rows: BusyRows | None = None
+        self._refusal_count = 0
         # The outcome of the latest run.
         self.changes = RowLog()
         self.rows: CollectedRows = []
@@ -297,6 +300,15 @@ class StatementRun:
                     self.key_shared = self.key_shared or RowLog()
                     self.key_shared.add(entry)
         return True
+
+    def skip(self, busy: messages.Keys, locks: LockHolder) -> None:
+        """Make the next run skip some rows, and wait for the tables among the keys."""
+        self.busy |= {key: mode for key, mode in busy.items() if "\0" in key}
+        self._refusal_count += 1
+        if self._refusal_count == _REFUSAL_COUNT_MAX:
+            self.busy_rows = BusyRows(locks)
+        if tables := {key: messages.SHARE for key in busy if "\0" not in key}:
+            locks.ask(messages.LockRequest(keys=tables))
 
     def is_free(self, number: int, identity: Values) -> bool:
         """See `Recorder`."""

@@ -352,8 +352,9 @@ class RowTransaction:
                 return False
         space.finish_queries()
         branch = self.branch
+        with_sources = space.locks_sources and branch.may_rebuild
         keys = table_keys(
-            space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=branch.may_rebuild
+            space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=with_sources
         )
         branch.lock(keys)
         return True

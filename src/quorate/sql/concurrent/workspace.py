@@ -84,6 +84,8 @@ class Workspace:
         # SQLite knows number N as `qN`.
         self.savepoints: list[LogMark] = []
         self.defers_all = False
+        # Whether a branch locks the tables that it copies into a new one. PostgreSQL does not.
+        self.locks_sources = True
         self.temporary = TemporaryTables(engine)
         self.cached_ids = CachedIds()
         # Queries that may still read from the shown version.

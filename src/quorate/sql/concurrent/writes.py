@@ -16,7 +16,6 @@ import apsw
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent import following
-from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.defaults import check_defaults
 from quorate.sql.concurrent.fixed_snapshots import UnseenCommits
 from quorate.sql.concurrent.holder import describe_wait
@@ -42,7 +41,6 @@ _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _NOWAIT: Final = messages.Patience.NOWAIT
 _YIELD_COUNT_MAX: Final = 20
 _FORGOTTEN_COUNT_MAX: Final = 3
-_REFUSAL_COUNT_MAX: Final = 20
 _IN_MEMORY_COUNT_MAX: Final = 10_000
 _ABOUT_OTHER_ROWS: Final = (
     apsw.SQLITE_CONSTRAINT_UNIQUE,
@@ -73,8 +71,6 @@ class LockingStatement:
         self._yield_count = 0
         # How many large runs were in vain, because others had changed their rows.
         self._overtaken_count = 0
-        # How often SKIP LOCKED has chosen a busy row.
-        self._refusal_count = 0
         # Whether the shown version has all commits that this statement must see.
         self._is_fresh = False
         # Keys that stay locked although the last run may not need them.
@@ -294,7 +290,7 @@ class LockingStatement:
                 if not self._maybe_lock(run, {patience: parts.latest}):
                     return False
             elif busy := large.lock_free_rows(parts, patience):
-                self._skip(run, busy)
+                run.skip(busy, self._locks)
                 return False
         return True
 
@@ -468,18 +464,9 @@ class LockingStatement:
         elif request.patience is _NOWAIT and not is_outdated:
             raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
         elif request.patience is _SKIP:
-            self._skip(run, answer.busy)
+            run.skip(answer.busy, self._locks)
         self._is_fresh |= bool(request.tables) or is_outdated
         return answer
-
-    def _skip(self, run: StatementRun, busy: messages.Keys) -> None:
-        """Make the next run skip some rows, and wait for the tables among the keys."""
-        run.busy |= {key: mode for key, mode in busy.items() if "\0" in key}
-        self._refusal_count += 1
-        if self._refusal_count == _REFUSAL_COUNT_MAX:
-            run.busy_rows = BusyRows(self._locks)
-        if tables := {key: messages.SHARE for key in busy if "\0" not in key}:
-            self._locks.ask(messages.LockRequest(keys=tables))
 
     def _stays_valid(self, run: StatementRun, answer: messages.LockAnswer) -> bool:
         if answer.head is not None and self._may_move:

@@ -184,9 +184,8 @@ class Editor:
         is_first = not tx.writes_pages
         if is_first and space.head.format < 2:  # fails while nodes may still return to a release without format 2
             self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
-        had_copied_schema = bool(space.missing)
         self.guarded(lambda: tx.lock_for_definition(wanted))
-        if had_copied_schema or (is_first and space.head.schema != self._first_schema):
+        if is_first and space.head.schema != self._first_schema:
             self._catalog = None
         if is_first and len(names) < len(tables):
             self.lock(*tables)

@@ -1,0 +1,119 @@
+"""An open definition locks only what it changes."""
+
+import pytest
+
+from quorate.kernel import marks
+from quorate.sql import Deadlock, LockTimeout
+from quorate.sql.concurrent import branches
+from tests.unit.test_sql_branches import assert_no_page_is_missing_or_left
+from tests.unit.test_sql_bystanders import ADD, queued, typed  # noqa: F401  (a fixture)
+from tests.unit.test_sql_large_writes import _smaller_limits  # noqa: F401  (a fixture)
+from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
+
+# ruff: noqa: F811
+NEXT = "SELECT nextval('numbers')"
+IMPORT = "INSERT INTO notes SELECT generate_series(1, 600)"
+
+
+def before_merge(monkeypatch, work):
+    """Call a function when the next branch begins to commit."""
+
+    def finish(*arguments):
+        monkeypatch.setattr(branches.Branch, "finish", real)
+        work()
+        return real(*arguments)
+
+    real = branches.Branch.finish
+    monkeypatch.setattr(branches.Branch, "finish", finish)
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("text", ["CREATE SEQUENCE new", "DROP SEQUENCE old", "ALTER TABLE shops ADD m serial"])
+def test_other_sequences_go_on_and_keep_their_steps(typed, text, end):
+    one, _, impatient = typed
+    one.execute("CREATE SEQUENCE numbers; CREATE SEQUENCE old")
+    one.execute(f"BEGIN; {text}")
+    assert [sql.execute(NEXT).fetchone() for sql in (impatient, one, impatient)] == [(1,), (2,), (3,)]
+    assert one.execute(f"{end}; {NEXT}").fetchone() == (4,)
+
+
+def test_a_definition_of_a_sequence_sees_the_one_that_it_has_waited_for(site, typed):
+    one, other, _ = typed
+    one.execute(f"BEGIN; CREATE SEQUENCE numbers INCREMENT 5; {NEXT}")
+    waiting = queued(site, other, f"CREATE SEQUENCE IF NOT EXISTS numbers; {NEXT}", 1)
+    one.execute("COMMIT")
+    assert waiting.result().fetchone() == (6,)
+
+
+@pytest.mark.slow
+def test_nextval_does_not_outwait_a_transaction_that_needs_the_database(site, typed):
+    one, other, _ = typed
+    one.execute("CREATE SEQUENCE numbers")
+    one.execute(f"BEGIN; {ADD}")
+    other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO notes VALUES (1)")
+    waiting = queued(site, other, "CREATE TABLE new (n int)", 1)
+    with pytest.raises(Deadlock):
+        one.execute(NEXT)
+    waiting.result()
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_a_large_commit_passes_a_definition_that_ends_meanwhile(site, typed, monkeypatch, end):
+    def end_definition():
+        ends.append(queued(site, one, end, 1) if end == "COMMIT" else site.pool.submit(one.execute, end))
+        other.execute(ADD)
+
+    one, other, impatient = typed
+    ends = []
+    one.execute("BEGIN; CREATE TABLE new (n int)")
+    with marks.expect("sql: a large commit passed an open definition"):
+        impatient.execute(IMPORT)
+    assert one.execute("SELECT count(*) FROM notes").fetchone() == (600,)
+    before_merge(monkeypatch, end_definition)
+    impatient.execute(IMPORT)
+    ends[0].result()
+    found = other.execute("SELECT count(*), (SELECT sum(n) FROM shops), to_regclass('new') IS NOT NULL FROM notes")
+    assert found.fetchone() == (1_200, 4, end == "COMMIT")
+    assert_no_page_is_missing_or_left(other)
+
+
+def test_a_large_commit_that_has_to_repeat_its_queries_still_stores_its_log(typed, monkeypatch):
+    one, other, impatient = typed
+    one.execute("BEGIN; CREATE TABLE new (n int)")
+    before_merge(monkeypatch, lambda: other.execute(ADD))
+    impatient.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT count(*) FROM shops; {IMPORT}; COMMIT")
+    assert one.execute("COMMIT; SELECT count(*) FROM notes").fetchone() == (600,)
+    assert other.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+def test_nowait_and_skip_locked_lock_rows_after_a_definition(typed):
+    one, other, impatient = typed
+    other.execute(f"BEGIN; {ADD}")
+    one.execute("BEGIN; TRUNCATE notes; SAVEPOINT s")
+    with pytest.raises(LockTimeout, match="NOWAIT"):
+        one.execute("SELECT * FROM shops FOR UPDATE NOWAIT")
+    assert one.execute("SELECT * FROM shops ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED").fetchall() == [(2, 2)]
+    assert impatient.execute("SELECT id FROM shops FOR UPDATE SKIP LOCKED").fetchall() == []
+    one.execute("ROLLBACK TO s")
+    assert impatient.execute("SELECT id FROM shops FOR UPDATE SKIP LOCKED").fetchall() == [(2,)]
+
+
+def test_a_session_of_postgresql_copies_a_table_without_a_lock(typed):
+    one, _, impatient = typed
+    impatient._become_strict()
+    one.execute(f"BEGIN; {ADD}")
+    impatient.execute("BEGIN; CREATE TABLE copied AS SELECT n FROM shops; INSERT INTO copied SELECT n FROM shops")
+    one.execute("COMMIT")
+    assert impatient.execute("COMMIT; SELECT sum(n), (SELECT sum(n) FROM shops) FROM copied").fetchone() == (6, 4)
+
+
+def test_the_deadlock_of_a_migration_does_not_make_another_one_lock_the_database(site, typed):
+    one, migration, impatient = typed
+    one.execute(f"BEGIN; {ADD}")
+    migration.execute("BEGIN; TRUNCATE notes")
+    waiting = queued(site, one, "INSERT INTO notes VALUES (1)", 1)
+    with pytest.raises(Deadlock):
+        migration.execute("ALTER TABLE shops ADD m int")
+    migration.execute("ROLLBACK")
+    assert waiting.result().rowcount == 1
+    impatient.execute("CREATE TABLE new (n int)")
