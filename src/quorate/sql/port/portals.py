@@ -42,6 +42,8 @@ class Portal:
     # Whether it outlives a commit, and the savepoints that were open at its start; None after that commit.
     is_held: bool = False
     savepoints: Sequence[object] | None = ()
+    # Whether the client may rely on `columns`.
+    is_promised: bool = True
 
     @property
     def formats(self) -> Sequence[bool]:

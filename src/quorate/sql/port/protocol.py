@@ -1,4 +1,8 @@
-"""Answers the messages of a session that has logged in: simple and extended queries, and COPY (section 55.2)."""
+"""Answers the messages of a session that has logged in: simple and extended queries, and COPY (section 55.2).
+
+In PostgreSQL, Parse waits for a migration and then finds the new columns. Here only Execute waits. So if a client sends
+Parse, Bind, Describe and Execute in a row, the answer to Describe is held back until the statement has started.
+"""
 
 import struct
 import traceback
@@ -43,6 +47,9 @@ class Conversation:
         self._signals = signals
         self._runner = StatementRunner(login, self._notify)
         self._reported: dict[str, str] = {}
+        # Whether the last message has parsed the unnamed statement, and the portal whose description is held back.
+        self._has_just_parsed = False
+        self._undescribed: Portal | None = None
         self._report_settings(_FIXED_SETTINGS + _CHANGING_SETTINGS)
 
     def close(self) -> None:
@@ -75,19 +82,24 @@ class Conversation:
         except Exception as error:  # noqa: BLE001  (the client gets it)
             if not isinstance(error, CommitUnknown):
                 self._signals.check()
+            self._send_held_columns()
             self._wire.send_error(error)
             traceback.clear_frames(error.__traceback__)  # they would keep the query running
             return False
         return True
 
     def _answer(self, kind: str, body: WireReader) -> None:
+        follows_parse = self._has_just_parsed
+        self._has_just_parsed = False
+        if kind != "E":
+            self._send_held_columns()
         match kind:
             case "Q":
                 self._on_query(body)
             case "P":
                 self._on_parse(body)
             case "B":
-                self._on_bind(body)
+                self._on_bind(body, follows_parse=follows_parse)
             case "D":
                 self._on_describe(body)
             case "E":
@@ -157,12 +169,14 @@ class Conversation:
         if others:
             raise sql_error("42601", "cannot insert multiple commands into a prepared statement")
         self._runner.prepare(name, statement, oids)
+        self._has_just_parsed = not name
         self._wire.send(b"1")
 
-    def _on_bind(self, body: WireReader) -> None:
+    def _on_bind(self, body: WireReader, *, follows_parse: bool) -> None:
         runner = self._runner
         name = body.string()
-        described = runner.statements.get(body.string())
+        source = body.string()
+        described = runner.statements.get(source)
         statement, shape = described
         refuse_if_aborted(runner.connection, statement.plain)
         codes = body.numbers(2)
@@ -175,7 +189,10 @@ class Conversation:
         codes = body.numbers(2)
         body.expect_end()
         binary = _formats(codes, len(columns)) if columns else None
-        runner.add_portal(name, Portal(statement, shape.bound(runner.connection, values), columns, binary))
+        portal = Portal(statement, shape.bound(runner.connection, values), columns, binary)
+        if follows_parse and not source and shape.columns and len(codes) <= 1:
+            portal.is_promised = False
+        runner.add_portal(name, portal)
         self._wire.send(b"2")
 
     def _on_describe(self, body: WireReader) -> None:
@@ -187,13 +204,23 @@ class Conversation:
             portal = Portal(described.statement, columns=self._runner.columns_of(described))
             oids = [one.numbers.oid for one in described.shape.parameters]
             self._wire.send(b"t", struct.pack(f"!H{len(oids)}I", len(oids), *oids))
-        if not self._maybe_send_columns(portal):
+        if not portal.is_promised:
+            self._undescribed = portal
+        elif not self._maybe_send_columns(portal):
             self._wire.send(b"n")
+
+    def _send_held_columns(self) -> None:
+        if (portal := self._undescribed) is not None:
+            self._undescribed = None
+            portal.is_promised = True
+            self._maybe_send_columns(portal)
 
     def _on_execute(self, body: WireReader) -> None:
         portal = self._runner.portals.get(body.string())
         count_max = body.signed(4)
         body.expect_end()
+        if portal is not self._undescribed:
+            self._send_held_columns()
         if portal.rows is not None and not portal.columns and portal.statement is not EMPTY:
             raise sql_error("55000", "the portal cannot be run again")
         if portal.statement.plain.verb not in ("declare", "lock"):  # without BEGIN, they would end unnoticed at Sync
@@ -208,6 +235,7 @@ class Conversation:
         if portal.statement.kind == "copy":
             return f"COPY {self._copy(portal.statement.plain.text)}"
         self._runner.start(portal)
+        self._send_held_columns()
         if describes:
             self._maybe_send_columns(portal)
         fields_of = row_writer(portal.columns or (), portal.formats, self._runner.settings.time_zone)

@@ -310,7 +310,9 @@ class StatementRunner:
 def _keep_promise(portal: Portal, columns: Sequence[WireColumn]) -> None:
     """Give a portal the columns of its result, unless others were announced. The error then undoes the statement."""
     promise = attrgetter("name", "type.name", "numbers")
-    if portal.columns is not None and list(map(promise, portal.columns)) != list(map(promise, columns)):
+    if not portal.is_promised:
+        portal.binary = [portal.formats[0]] * len(columns)
+    elif portal.columns is not None and list(map(promise, portal.columns)) != list(map(promise, columns)):
         error = sql_error("0A000", "cached plan must not change result type")
         vars(error)["source_function"] = "RevalidateCachedQuery"  # by this, asyncpg and JDBC know to prepare again
         raise error
