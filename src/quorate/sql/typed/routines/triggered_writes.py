@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsByNumber, SpooledRows
 from quorate.sql.concurrent.workspace import SchemaChangedError
@@ -42,7 +43,7 @@ from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.schema.texts import mentioned
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import RowChange, Values, folded, quoted
+from quorate.sqlcore import RowChange, Tokens, Values, folded, quoted
 from quorate.sqlvalues import sql_error
 
 _BATCH_COUNT: Final = 1_000
@@ -75,6 +76,14 @@ class TriggerQueue:
         self.schema = schema
         self._waiting = CallQueue()
         self._changed: dict[tuple[str, str], _Changed] = {}
+        self._difference: tuple[bytes, SchemaDifference] | None = None
+
+    def later_definitions(self) -> SchemaDifference:
+        """Return how the shown schema differs from that for which the statement was compiled."""
+        tag = self.services.space.head.schema
+        if self._difference is None or self._difference[0] != tag:
+            self._difference = (tag, SchemaDifference(self.schema.catalog.listing, self.services.catalog().listing))
+        return self._difference[1]
 
     def run(self, plan: WritePlan, values: Sequence[Any]) -> Outcome:
         """Run a statement with all that follows from it."""
@@ -315,7 +324,15 @@ class _TableWrite:
                 yield self._found_row(self._plan.verb, one)
 
     def _check_schema(self) -> None:
-        if self._services.space.head.schema != self._queue.schema.tag:
+        """The definitions of unrelated tables do not count. Beside many of them, a long statement would never end."""
+        if self._services.space.head.schema == self._queue.schema.tag:
+            return
+        names = []
+        for plan in filter(None, (self._plan, self._plan.insert)):
+            tokens = Tokens(f"{plan.source} {plan.returning} {plan.conflict_source}")
+            names += [plan.table.name, *map(tokens.name, range(len(tokens)))]
+        difference = self._queue.later_definitions()
+        if difference.changes_view or difference.concerns(names):
             raise SchemaChangedError
 
     def _begin(self) -> None:
