@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.kernel import marks
-from quorate.sql import Deadlock, LockTimeout
+from quorate.sql import DataError, Deadlock, LockTimeout
 from quorate.sql.concurrent import branches
 from tests.unit.test_sql_branches import assert_no_page_is_missing_or_left
 from tests.unit.test_sql_bystanders import ADD, queued, typed  # noqa: F401  (a fixture)
@@ -117,3 +117,32 @@ def test_the_deadlock_of_a_migration_does_not_make_another_one_lock_the_database
     migration.execute("ROLLBACK")
     assert waiting.result().rowcount == 1
     impatient.execute("CREATE TABLE new (n int)")
+
+
+@pytest.mark.parametrize("text", ["SAVEPOINT s; CREATE TABLE new (n int); ROLLBACK TO s", "DROP TABLE IF EXISTS new"])
+def test_a_definition_without_an_effect_leaves_a_transaction_that_locks_rows(typed, text):
+    one, _, impatient = typed
+    one.execute(f"BEGIN; INSERT INTO sales (shop) VALUES (1); {text}; {ADD}")
+    impatient.execute("UPDATE shops SET n = 7 WHERE id = 2; TRUNCATE notes")
+    with pytest.raises(LockTimeout):
+        impatient.execute(ADD)
+    assert one.execute("COMMIT; SELECT sum(n) FROM shops, sales").fetchone() == (9,)
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_an_aborted_migration_has_no_locks(typed, level):
+    one, other, _ = typed
+    one._become_strict()
+    with pytest.raises(DataError):
+        one.execute(f"BEGIN ISOLATION LEVEL {level}; {ADD}; CREATE TABLE new (n int); SELECT 1 / 0")
+    other.execute(f"SET lock_timeout = '20s'; {ADD}; CREATE TABLE new (m int)")
+    assert one.execute("ROLLBACK; SELECT sum(n), sum(m) FROM shops LEFT JOIN new ON true").fetchone() == (4, None)
+
+
+def test_two_connections_create_the_same_temporary_table_with_a_sequence(site, typed):
+    one, other, _ = typed
+    text = "CREATE TEMP TABLE own (n serial); INSERT INTO own DEFAULT VALUES RETURNING n"
+    one.execute(f"BEGIN; {text}")
+    waiting = queued(site, other, text, 1)
+    one.execute("COMMIT")
+    assert waiting.result().fetchall() == [(1,)]

@@ -75,6 +75,10 @@ TOPICS = {
         ],
         [ADD, VISIT, IMPORT, "DELETE FROM shops WHERE id = 3"],
     ),
+    "definitions without an effect": (
+        ["DROP TABLE IF EXISTS made", "ALTER TABLE notes ADD CHECK (id < 0)", "CREATE TABLE notes (v int)", ADD, VISIT],
+        [ADD, VISIT, IMPORT],
+    ),
     "locking clauses": (
         [
             "TRUNCATE notes",

@@ -14,7 +14,6 @@ If its locks were lost, it finds a commit without a log or a row of its own tabl
 """
 
 import contextlib
-from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -139,7 +138,6 @@ class Branch:
         self.may_rebuild = True
         self._space, self._locks = space, locks
         self._pages, self._run = space.session.store.pages, space.session.runner.run
-        self._first_keys = set(locks.held)
         self._staged: StagedPages | None = None
         # What it has replayed after the upload.
         self._late: Changes | None = None
@@ -160,17 +158,9 @@ class Branch:
         return bool(self._locks.ask(messages.LockRequest(keys=keys, patience=messages.Patience.NOWAIT)).busy)
 
     def release_tables(self, trail_count: int) -> None:
-        """Give up what it has locked since a savepoint, after a rollback to that.
-
-        The keys with which the branch began stay, except for its tables. They include the parents of earlier rows.
-        """
-        held = self._locks.held
-        counts = Counter(key for key, _ in self._locks.trail[trail_count:])
-        freed = {key for key in counts if key not in self._first_keys or (key in self.owned and counts[key] == 1)}
-        freed -= WHOLE_DATABASE.keys()
-        if freed:
-            self.owned = {key: since for key, since in self.owned.items() if key not in freed}
-            self._locks.release(trail_count, {key: held[key] for key in counts if key not in freed})
+        """Give up what it has locked since one of its savepoints, after a rollback to that."""
+        self._locks.release(trail_count, WHOLE_DATABASE)
+        self.owned = {key: since for key, since in self.owned.items() if self._locks.held.get(key) == messages.WRITE}
 
     def tables_read_by(self, text: str, parameters: Any) -> list[str]:
         """Return the tables of a query that other transactions know too."""

@@ -490,6 +490,8 @@ class RowTransaction:
         self.uses.cut(savepoint.use_count)
         self.trigger_events.cut(savepoint.event_count)
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
+        if savepoint.orphans is None and (self.branch is not None or (self.has_turn and number < 0)):
+            self._resume_log()
         if savepoint.orphans is not None:
             rows, count = savepoint.orphans
             self.orphans.rows = rows[:count]
@@ -500,6 +502,18 @@ class RowTransaction:
             self.branch.release_tables(savepoint.trail_count)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
+
+    def _resume_log(self) -> None:
+        """Give up the branch or the turn, after a rollback to a point at which the log had all changes."""
+        space = self.space
+        if self.has_turn:
+            space.session.give_up_turn()
+        self.branch = None
+        self.has_turn = False
+        self.needs_full_check = False
+        self.orphans.rows = []
+        space.recorder.repositioned.clear()
+        space.forget_schema()
 
 
 def current_head(session: Session) -> Head:

@@ -154,8 +154,13 @@ class TypedDriver:
         return self.driver.guarded("", lambda: work(self._shown(moves=True)))
 
     def catalog(self) -> Catalog:
-        """Return the current schema."""
-        return self._on_current(lambda schema: schema.catalog)
+        """Return the current schema as it is stored, and not a copy (`foreign_definitions.py`)."""
+
+        def stored(_: TypedSchema) -> Catalog:
+            self._space.need()
+            return self._shown().catalog
+
+        return self._on_current(stored)
 
     def with_schema(self, work: Callable[[TypedSchema], T]) -> T:
         """Compile something for the current schema. If that is known, the transaction stays on its version."""

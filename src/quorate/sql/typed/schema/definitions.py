@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.sql.concurrent.deferrals import ALL, reference_name
+from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.routines import function_definitions, trigger_definitions
 from quorate.sql.typed.schema import indexes, named, tables, views
 from quorate.sql.typed.schema.alterations import Alteration
@@ -152,6 +153,11 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     if table and (trigger := trigger_definitions.find_trigger(editor, table, names[0])):
         trigger_definitions.remove_trigger(editor, trigger)
         return
+    is_relation = kind != "trigger" and kind not in _NAMED
+    if may_lack and is_relation and editor.tx.level == READ_COMMITTED:  # noqa: SIM102
+        # A lock would make the rest of the transaction a migration. This often comes before CREATE TEMP TABLE.
+        if editor.catalog.by_name.keys().isdisjoint(map(folded, names)):
+            return
     if not (is_concurrent and _maybe_spare_writers(editor, names)):
         _lock_owners(editor, names, kind)
     if kind == "trigger":

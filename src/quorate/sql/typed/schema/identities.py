@@ -159,6 +159,7 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
     if column.default:
         return column
     was_rowid = column.stored.declared == "integer"
+    editor.lock()  # also for a temporary table, whose sequence needs a name that no other connection takes
     taken = [*all_sequences(editor.query), chosen_name(table.name, [column.name], "seq") * was_rowid]
     name = quoted(chosen_name(table.name, [column.name], "seq", {*map(folded, taken)}))
     editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
