@@ -69,6 +69,8 @@ class SchemaListing:
             for rowid, old in new.by_table.pop(table, {}).items():
                 new._remove(rowid, old, current.get(rowid))
         new._add(current.items())
+        if any(self.rows.get(rowid, one).table != one.table for rowid, one in current.items()):
+            return SchemaListing(new.rows.items())  # a renamed table keeps its place in each order
         return new
 
     def _remove(self, rowid: int, old: SchemaEntry, successor: SchemaEntry | None) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import quorate.sql
 from quorate.sql.concurrent import estimates
-from quorate.sql.typed.schema import empty_tables
+from quorate.sql.typed.schema import recreation
 from tests.searches import search
 from tests.sim.sql.row_campaign import RowCampaign, run_row_campaign
 from tests.sim.sql.test_estimates import ROWS, TABLE
@@ -79,7 +79,7 @@ class EstimateCampaign(RowCampaign):
 @pytest.mark.parametrize("seed", search([0, 3, 4, 10, 13, 20], quick_count=1))
 def test_rows_definitions_and_plans_outlast_faults(seed, monkeypatch):
     monkeypatch.setattr(estimates, "_AGE_MAX", 0)
-    monkeypatch.setattr(empty_tables, "_ENTRY_COUNT_MIN", 0)
+    monkeypatch.setattr(recreation, "_ENTRY_COUNT_MIN", 0)
     counts = run_row_campaign(seed, monkeypatch, 40, kind=EstimateCampaign)
     assert counts["client struck in a query"] + counts["node struck in a query"] >= 3
     assert counts["good plans"] >= 30

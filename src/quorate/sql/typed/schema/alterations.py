@@ -14,6 +14,7 @@ from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, find_index, relabel_index
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
+from quorate.sql.typed.schema.native_changes import drop_field, rename_column, rename_table
 from quorate.sql.typed.schema.resolution import (
     column_in,
     has_key,
@@ -262,7 +263,7 @@ class Alteration:
             rebuild(editor, shorter)
         elif editor.has_row(self._name) or users_of(editor, self._name):
             editor.rewrite_table(table)
-            editor.run(f"ALTER TABLE {quoted(self._name)} DROP COLUMN {quoted(name)}")
+            drop_field(editor, self._name, name)
         else:  # SQLite would parse the whole schema several times
             editor.rewrite_table(shorter)
         drop_owned(editor, self._name, name)
@@ -354,7 +355,7 @@ class Alteration:
     def _rename(self, parser: DefinitionParser) -> None:
         editor, what = self._editor, parser.take("to", "constraint", "column")
         old = self._name if what == "to" else (parser.name(), parser.expect("to"))[0]
-        new, head = parser.name(), f"ALTER TABLE {quoted(self._name)} RENAME"
+        new = parser.name()
         if what == "constraint":
             self.relabel(old, name=new)
             return
@@ -363,17 +364,12 @@ class Alteration:
         users = users_of(editor, self._name)
         if (table := editor.find(self._name, "table", "virtual")).kind == "table":
             editor.rewrite_table(table)  # constraints keep the names that they were given
-        is_case_only = old != new and folded(old) == folded(new)
-        if what != "to":
-            if not is_case_only:
-                self._require_free(new)
-            editor.run(f"{head} {quoted(column_in(table, old).name)} TO {quoted(new)}")
-            editor.settle(self._name)
-        elif is_case_only:
-            editor.run(f"{head} TO quorate_renamed; ALTER TABLE quorate_renamed RENAME TO {quoted(new)}")
+        if what == "to":
+            rename_table(editor, old, new)
         else:
-            editor.require_free(new)
-            editor.run(f"{head} TO {quoted(new)}")
+            if old == new or folded(old) != folded(new):
+                self._require_free(new)
+            rename_column(editor, self._name, column_in(table, old).name, new)
         rename_in_sources(editor, users, old, new)
         if what == "to":
             rename_owner(editor, (old,), (new,))

@@ -92,7 +92,7 @@ class Catalog:
     def referrers(self, name: str) -> Iterator[tuple[TableDefinition, ConstraintDefinition]]:
         """Yield the foreign keys to a table, each with its own table."""
         for entry in self.mentioning(name, "table"):
-            if (child := self.describe(entry.name)) is not None:
+            if folded(name) in _parents_of(entry) and (child := self.describe(entry.name)) is not None:
                 yield from ((child, one) for one in child.constraints if folded(one.parent) == folded(name))
 
     def constraints_named(self, name: str) -> list[tuple[str, ConstraintDefinition]]:
@@ -235,6 +235,14 @@ class Catalog:
     @cached_property
     def _definitions(self) -> tuple[str, ...]:
         return tuple(one.sql for one in self.entries if one.kind in ("table", "view"))
+
+
+@lru_cache(8192)
+def _parents_of(entry: SchemaEntry) -> set[str]:
+    """A short name occurs in the texts of most tables, and describing them all would be slow."""
+    if not entry.root_page or "references" not in folded(entry.sql):
+        return set()
+    return {folded(one.parent) for one in read_table(entry.sql)[0].constraints}
 
 
 def _outlines(table: TableDefinition) -> Iterator[IndexOutline]:

@@ -1,7 +1,8 @@
 """Changes the stored schema for one definition, with locks on the tables that it concerns.
 
 SQLite can alter little. But where the stored rows stay valid, the text of a definition may simply be replaced
-(sqlite.org/lang_altertable.html, section 8). That takes the same time for a table of any size.
+(sqlite.org/lang_altertable.html, section 8). That takes the same time for a table of any size. SQLite then parses
+the whole schema once: it forgets a single table only in DROP TABLE, which frees the rows too.
 """
 
 import sqlite3
@@ -18,9 +19,9 @@ from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_tempo
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.empty_tables import maybe_recreate, suits_recreation
 from quorate.sql.typed.schema.later_forms import form_of_format_3
 from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.schema.recreation import SchemaEdits, is_large, maybe_recreate
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sqlcore import (
@@ -92,6 +93,18 @@ def shown_catalog(space: Workspace, hints: Hints | None) -> Catalog:
     if not _has_temporary(space.engine):
         return Catalog(listing, hints)
     return Catalog([*listing.rows.values(), *SchemaListing.read(space.engine, "temp").rows.values()], hints)
+
+
+def current_notes(catalog: Catalog, name: str) -> SchemaEdits:
+    """Return the edits that bring the notes of a table and its indexes up to date, if SQLite has renamed a column."""
+    entry = catalog.by_name[folded(name)]
+    if not read_table(entry.sql)[1] or (table := catalog.describe(name)) is None:
+        return {}
+    edits = {entry: entry._replace(sql=f"CREATE TABLE {table_text(table)}")}
+    for index in table.all_indexes:
+        old = catalog.by_name[folded(index.name)]
+        edits[old] = old._replace(sql=with_note(old.sql, index.name, index))
+    return edits
 
 
 class Editor:
@@ -273,17 +286,39 @@ class Editor:
 
     # -- changes in place --------
 
-    def rewrite(self, old_name: str, definition: str, *, name: str = "", kind: str = "") -> None:
-        """Replace the text of a definition, and for an index also its name."""
-        schema, kind = self.schema_of(old_name), kind or self.catalog.by_name[folded(old_name)].kind
+    @property
+    def avoids_parses(self) -> bool:
+        """Whether `recreation.py` and `native_changes.py` apply."""
+        return is_large(self.catalog) and self.engine.authorizer is None and not _has_temporary(self.engine)
+
+    def edit(self, edits: SchemaEdits) -> None:
+        """Replace names and texts in one schema, with at most one parse. All rows stay as they are."""
+        recreate = partial(maybe_recreate, self.engine, self.catalog, edits)
+        if not (self.tx.writes_pages and self.avoids_parses and self._change(partial(self.guarded, recreate))):
+            self._overwrite(edits)
+        for old, new in edits.items():
+            if old.kind == "table" and old.name != new.name and "sqlite_sequence" in self.catalog.by_name:
+                self.run("UPDATE main.sqlite_sequence SET name = ? WHERE name = ?", (new.name, old.name))
+
+    def _overwrite(self, edits: SchemaEdits) -> None:
+        schema = self.schema_of(next(iter(edits)).name)
         [(version,)] = self.query(f"PRAGMA {schema}.schema_version")
-        update = f"UPDATE {schema}.sqlite_schema SET name = ?, sql = ? WHERE name = ? AND type = ?"
-        tables = [one for (one,) in self.query("SELECT tbl_name FROM main.sqlite_schema WHERE name = ?", (old_name,))]
-        self.run_with(
-            apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, update, (name or old_name, definition, old_name, kind), tables
-        )
+        update = f"UPDATE {schema}.sqlite_schema SET name = ?, tbl_name = ?, sql = ? WHERE name = ? AND type = ?;"
+        values: list[str | None] = []
+        for old, new in edits.items():
+            values += [new.name, new.table, new.sql or None, old.name, old.kind]
+        tables = [one.table for one in (*edits, *edits.values())]
+        self.run_with(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, update * len(edits), values, tables)
         # The query makes SQLite read the schema again. After `writable_schema = RESET`, a rollback would not.
         self.run(f"PRAGMA {schema}.schema_version = {version + 1}; SELECT 1 FROM {schema}.sqlite_schema LIMIT 0")
+
+    def rewrite(self, old_name: str, definition: str, *, name: str = "", kind: str = "") -> None:
+        """Replace the text of a definition, and for an index also its name."""
+        if kind == "trigger":  # a temporary one comes last, and hides its namesake
+            old = [one for one in self.catalog.special if (one.kind, one.name) == (kind, old_name)][-1]
+        else:
+            old = self.catalog.by_name[folded(old_name)]
+        self.edit({old: old._replace(name=name or old.name, sql=definition)})
 
     def rewrite_table(self, table: TableDefinition) -> None:
         """Replace the definition of a table whose rows and native keys stay as they are."""
@@ -291,29 +326,14 @@ class Editor:
         text = self.storable(table_text(table))
         if f"CREATE TABLE {text}" != self.catalog.by_name[folded(table.name)].sql:
             keys = self.query(_KEYS, (table.name,))
-            if not self._maybe_recreate(table, f"CREATE TABLE {text}"):
-                self.rewrite(table.name, f"CREATE TABLE {text}")
+            self.rewrite(table.name, f"CREATE TABLE {text}")
             if self.query(_KEYS, (table.name,)) != keys:
                 raise sql_error("0A000", f'the keys of "{table.name}" cannot be kept; copy its rows into a new table')
 
-    def _maybe_recreate(self, table: TableDefinition, definition: str) -> bool:
-        if not suits_recreation(self.catalog, table) or self.engine.authorizer is not None:
-            return False
-        if _has_temporary(self.engine) or self.has_row(table.name):
-            return False
-        assert self.tx.writes_pages, "`lock` comes first"
-        recreate = partial(maybe_recreate, self.engine, self.catalog, table.name, definition)
-        return self._change(partial(self.guarded, recreate))
-
     def settle(self, name: str) -> None:
-        """Bring the notes of a table and its indexes up to date, if SQLite has renamed a column."""
-        entries = self.catalog.by_name
-        if read_table(entries[folded(name)].sql)[1]:
-            table = self.find(name)
-            for index in table.all_indexes:
-                if (text := with_note(old := entries[folded(index.name)].sql, index.name, index)) != old:
-                    self.rewrite(index.name, text)
-            self.rewrite(table.name, f"CREATE TABLE {table_text(table)}")
+        """Store the `current_notes` of a table."""
+        if edits := current_notes(self.catalog, name):
+            self.edit(edits)
 
     def has_row(self, table: str, condition: str = "1", *, skipped: int = 0) -> bool:
         """Return whether more than some number of rows satisfy a condition."""

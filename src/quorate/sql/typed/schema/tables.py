@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Final
 
-import apsw
 from msgspec.structs import replace
 
 from quorate.sql.typed.changes import refuse_internal_table
@@ -16,6 +15,7 @@ from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition, listed
+from quorate.sql.typed.schema.native_changes import set_aside
 from quorate.sql.typed.schema.resolution import with_column, with_compiled_values, with_constraint, with_resolved_type
 from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
@@ -139,10 +139,11 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
         for one in attached
     ]
     if editor.has_row(table.name):
-        editor.run_with(apsw.SQLITE_DBCONFIG_LEGACY_ALTER_TABLE, f"ALTER TABLE {name} RENAME TO {_OLD}")
-    else:  # to rename it, SQLite would parse the whole schema several times
+        set_aside(editor, table.name, _OLD)
+    else:  # a rename could make SQLite parse the whole schema
         editor.run(f"CREATE TABLE {schema}.{_OLD} AS SELECT * FROM {name}")
         editor.run(f"DROP TABLE {name}")
+    table = replace(table, columns=tuple(replace(one, is_sparse=False) for one in table.columns))
     valid = replace(table, constraints=tuple(one for one in table.constraints if one.is_valid))
     editor.run(f"CREATE TABLE {schema}.{editor.storable(table_text(valid))}")
     copied = {one.name: quoted(one.name) for one in table.columns if old.column(one.name) and not one.generated}
@@ -157,7 +158,7 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     )
     for text in [f"DROP TABLE {_OLD}", *texts]:
         editor.run(text)
-    editor.rewrite_table(replace(table, columns=tuple(replace(one, is_sparse=False) for one in table.columns)))
+    editor.rewrite_table(table)
     for index in derived:
         add_index(editor, index)
     _keep_name_of_ids(editor, old, table)
