@@ -465,6 +465,9 @@ class LockingStatement:
             raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
         elif request.patience is _SKIP:
             run.skip(answer.busy, self._locks)
+        elif answer.has_waited:  # if it waited for the earlier rows again, two busy ones could keep it forever
+            earlier = takewhile(lambda key: key not in answer.busy, request.keys)
+            self._passed |= {key: messages.PASS for key in earlier if request.keys[key] == messages.PASS}
         self._is_fresh |= bool(request.tables) or is_outdated
         return answer
 
