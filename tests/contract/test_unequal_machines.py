@@ -11,11 +11,18 @@ from tests.contract.test_own_backups import status_of
 
 
 @pytest.mark.parametrize("location", ["s3:acme/a", "s3:/acme/a", "nas:/export", "~/a", "$HOME/a", "${BACKUPS}"])
-def test_a_misspelled_repository_does_not_become_a_local_folder(tmp_path, location):
+def test_a_misspelled_repository_does_not_become_a_local_folder(tmp_path, location, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     with pytest.raises(UsageError, match="new local folder"):
-        open_objects(f"{tmp_path}/{location}")
-    (tmp_path / location).mkdir(parents=True)
+        open_objects(location)
     assert open_objects(f"{tmp_path}/{location}").create("nodes/1", b"")
+    assert open_objects(location).create("nodes/2", b"")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_init_refuses_a_misspelled_repository(tmp_path, quorate_command):
+    assert "new local folder" in quorate_command("init", tmp_path / "new", "--backups", "nas:/export").stderr
 
 
 @pytest.mark.real

@@ -43,14 +43,13 @@ def open_objects(location: str) -> Objects:
         return Bucket(location)
     if "://" in location or not location:
         raise UsageError(f"a repository is a directory or s3://bucket/prefix, got {location!r}")
-    root = Path(location)
-    for folder in (root, *root.parents):
-        if _MISTAKEN_FOLDER.fullmatch(folder.name) and not os.path.isdir(folder):
-            raise UsageError(
-                f"the repository {location} would be in a new local folder named {folder.name!r}; "
-                "give s3://bucket/prefix or a full path, or create that folder"
-            )
-    return _Directory(root)
+    folder = location.partition("/")[0]
+    if _MISTAKEN_FOLDER.fullmatch(folder) and not os.path.isdir(folder):
+        raise UsageError(
+            f"the repository {location} would be in a new local folder named {folder!r}; "
+            "give s3://bucket/prefix or a full path, or create that folder"
+        )
+    return _Directory(Path(location))
 
 
 class _Directory:

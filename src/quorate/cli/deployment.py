@@ -33,6 +33,7 @@ def init(
     ] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
+    from quorate.backups import open_objects
     from quorate.kernel.errors import UsageError
     from quorate.process.provisioning import rewrite_for_restore, write_cluster, write_next_node
 
@@ -63,6 +64,8 @@ def init(
             if hosts and not mount:
                 question = "Where is the data volume mounted (leave empty for the root disk)?"
                 mount = typer.prompt(question, "", show_default=False).strip()
+        if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
+            open_objects(str(Path(backups).expanduser()))
         write_cluster(
             directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d", mount=mount
         )
