@@ -96,3 +96,11 @@ def test_a_migration_that_the_target_lacks_is_not_recorded_as_done(shell, source
     assert ours("SELECT name FROM django_migrations") == [("0001",)]
     ours("ALTER TABLE t ADD UNIQUE (n)")
     check(shell("--import", url))
+
+
+def test_a_removed_migration_stops_no_import_for_other_names_or_the_tables_of_other_apps(shell, source, ours):
+    both = MIGRATED + "CREATE TABLE b_post (n int); INSERT INTO django_migrations VALUES ('b', '0001');"
+    ours(both)
+    source(both + "INSERT INTO django_migrations VALUES ('a', '0042'); CREATE INDEX ON b_post (n)")
+    source("ALTER INDEX by_n RENAME TO old_n; ALTER TABLE t RENAME CONSTRAINT t_n_check TO old_check")
+    check(shell("--import", source("ALTER SEQUENCE t_id_seq RENAME TO old_id_seq")))

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from quorate.kernel.errors import UsageError
-from quorate.sql.moving.drift import PrintedSchema, describe_drift
+from quorate.sql.moving.drift import PrintedSchema, describe_drift, owners_with_more
 from quorate.sql.moving.server import in_their_spelling
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
@@ -199,6 +199,8 @@ class SchemaBuilder:
         others = (one for one in source.after_tables if one.what not in named and not one.what.endswith("_like"))
         self._unmatched = [one for one in others if one.owner in target.tables]
         self._drift: list[str] = []
+        self._owners_with_more: set[str] = set()
+        self._apps: list[str] = []
         self._skipped_migrations: list[str] = []
         # With these the copy is whole, but some queries give other answers.
         self.differences: list[str] = []
@@ -265,6 +267,7 @@ class SchemaBuilder:
     def compare_definitions(self, source: PrintedSchema, target: PrintedSchema) -> None:
         """Note what the target defines differently, once it has all tables."""
         self._drift = list(describe_drift(source, target, self._existing))
+        self._owners_with_more = owners_with_more(source, target) & self._existing
 
     def check_migrations(self, source: Run, target: Run) -> None:
         """Note migrations that only one side has had. The copied history would not describe the target's tables."""
@@ -277,9 +280,15 @@ class SchemaBuilder:
             # A long history also has migrations whose files or apps were removed, so only the last ones count.
             query = "SELECT app, name FROM django_migrations"
             last = dict(sorted(source(query)))
+            self._apps = list(last)
             self._skipped_migrations = [
                 f"{app}.{last[app]}" for app, name in dict(sorted(target(query))).items() if last.get(app, "") > name
             ]
+
+    def _may_lack_effects(self, app: str) -> bool:
+        """Return whether the target lacks a definition, other than of a table that has the prefix of another app."""
+        others = tuple(f"{one.lower()}_" for one in self._apps if one != app)
+        return any(one.startswith(f"{app.lower()}_") or not one.startswith(others) for one in self._owners_with_more)
 
     def conclude(
         self, report: MoveReport, tables: Container[str], *, is_partial: bool, may_differ: bool = False
@@ -289,8 +298,8 @@ class SchemaBuilder:
         for one in self._unmatched:
             if one.owner in tables:
                 report.note(f"note: the target keeps its own definition of {one.owner}, which has no {one.what}")
-        if self._drift or self._unmatched:
-            for name in self._skipped_migrations:
+        for name in self._skipped_migrations:
+            if self._may_lack_effects(name.partition(".")[0]):
                 self.losses.append(f"the migration {name}: only the source has had it; run it on the target too")
         for text in self.losses:
             report.note(f"cannot copy {text}")

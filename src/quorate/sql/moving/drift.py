@@ -69,3 +69,21 @@ def describe_drift(source: PrintedSchema, target: PrintedSchema, kept: Container
             place = len(os.path.commonprefix([old, new]))  # noqa: RUF071  (these are not paths)
             near = slice(max(place - _CONTEXT_LENGTH, 0), place + _CONTEXT_LENGTH)
             yield f"{what} has `{old[near]}` in the source, but `{new[near]}` in the target"
+
+
+def owners_with_more(source: PrintedSchema, target: PrintedSchema) -> set[str]:
+    """Return the owners that have a definition in the source which the target lacks, also under another name."""
+    return {owner for owner, _ in _without_names(source) - _without_names(target) if owner}
+
+
+def _without_names(schema: PrintedSchema) -> set[tuple[str, str]]:
+    found = set()
+    for (owner, what), text in schema.items():
+        kind, _, name = what.partition(" ")
+        if kind == "constraint":
+            found.add((owner, text))
+        elif kind != "index":
+            found.add((owner, f"{what} {text}"))
+        elif not name.rstrip('"').endswith("_like"):  # Django makes it only on PostgreSQL
+            found.add((owner, text.replace(f" {name} ", " ", 1)))
+    return found
