@@ -57,9 +57,13 @@ def test_using_never_reads_a_converted_value(postgresql):
     total = "ALTER n TYPE numeric USING n * cents"
     with empty_pair(postgresql) as pair:
         assert differences(pair, "CREATE TABLE t AS SELECT 150 AS cents, 2 AS n") == []
-        assert outcome(pair[0], f"ALTER TABLE t {cents}, {total}") == "error 0A000"
         script = f"""ALTER TABLE t ALTER cents TYPE bigint, {total}
             ALTER TABLE t {total}, {cents}
+            SELECT * FROM t
+            ALTER TABLE t {cents}, {total}
+            SELECT * FROM t
+            CREATE TYPE e AS ENUM ('b', 'a'); ALTER TABLE t ADD e e, ADD CHECK (n > 0); UPDATE t SET e = 'a'
+            ALTER TABLE t ALTER e TYPE int USING n, ALTER n TYPE int USING (t.e > 'b')::int, ADD last int
             SELECT * FROM t"""
         assert differences(pair, script) == []
         assert outcome(pair[0], "UPDATE t SET n = 1 RETURNING xmax = 0") == "error 0A000"

@@ -32,7 +32,7 @@ from quorate.sql.typed.schema.sequence_owners import (
     sequence_users,
 )
 from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_ids, validate, without_constraint
-from quorate.sql.typed.schema.texts import columns_of, mentioned
+from quorate.sql.typed.schema.texts import columns_of, mentioned, renamed
 from quorate.sql.typed.schema.views import (
     drop_users,
     refuse_dependent,
@@ -54,7 +54,8 @@ class Alteration:
 
     def __init__(self, editor: Editor, name: str) -> None:
         self._editor, self._name = editor, editor.find(name, "table", "virtual").name
-        self._converted: set[str] = set()
+        # The folded names of converted columns, each with the column that has its earlier values.
+        self._copies: dict[str, str] = {}
 
     @property
     def _table(self) -> TableDefinition:
@@ -90,6 +91,8 @@ class Alteration:
             raise needs_postgresql("SET SCHEMA", "a database has only the schema public")
         elif not parser.maybe_tuning():
             raise unsupported(f"ALTER TABLE with {parser.source(parser.place, parser.place + 4) or 'no action'}")
+        while self._copies and parser.word != ",":
+            self.drop_column(self._copies.popitem()[1], cascades=False)
 
     # -- columns --------
 
@@ -140,7 +143,11 @@ class Alteration:
             changed = with_resolved_type(editor, parser.with_type(column))
             if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
                 changed = replace(changed, identity="")
-            self._change_type(changed, parser.expression_text() if parser.take("using") else "")
+            using = parser.expression_text() if parser.take("using") else ""
+            if self._copies:
+                using = renamed(using, self._copies)
+            self._keep_for_later_using(parser, column)
+            change_type(editor, self._table, changed, using)
         elif word := parser.take("set default", "drop default"):
             self.set_default(column, parser.expression_text() if word == "set default" else "")
         elif parser.take("set not null"):
@@ -164,13 +171,20 @@ class Alteration:
         elif not parser.maybe_tuning():
             self._alter_identity(parser, column)
 
-    def _change_type(self, column: ColumnDefinition, using: str) -> None:
-        """In PostgreSQL each USING of a statement reads the old row. Here the earlier actions have replaced it."""
-        if lost := self._converted & mentioned(using):
-            what = f'USING with the column "{min(lost)}", which this statement has already converted,'
-            raise unsupported(what, f'change "{column.name}" first')
-        if change_type(self._editor, self._table, column, using):
-            self._converted.add(folded(column.name))
+    def _keep_for_later_using(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
+        """Copy a column if a later action needs its values. In PostgreSQL each USING reads the old row."""
+        rest = DefinitionParser(parser.source(parser.place, parser.words.index("")) + ")")
+        read = set()
+        while rest.take(","):
+            action = DefinitionParser(rest.item())
+            if action.word == "alter" and "using" in action.words:
+                read |= mentioned(action.source(action.words.index("using") + 1, action.words.index("")))
+        if folded(column.name) not in read - self._copies.keys():
+            return
+        name = f"quorate_old_{len(self._copies)}"
+        self._add_column(ColumnDefinition(name, column.type, collation=column.collation, enum=column.enum), [])
+        change_type(self._editor, self._table, column_in(self._table, name), quoted(column.name))
+        self._copies[folded(column.name)] = name
 
     def set_default(self, column: ColumnDefinition, default: str) -> None:
         """Replace or drop a default."""

@@ -100,8 +100,8 @@ def _compiled_using(editor: Editor, table: TableDefinition, column: ColumnDefini
     return value.sql
 
 
-def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> bool:
-    """Run ALTER COLUMN TYPE, and return whether the values were converted."""
+def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition, using: str = "") -> None:
+    """Run ALTER COLUMN TYPE."""
     old, using = column_in(table, column.name), using or quoted(column.name)
     table = with_typed_expressions(table, {folded(old.name)}) if not keeps_form(old, column) else table
     if not keeps_form(old, column) and (user := untyped_user(editor, table, old.name)):
@@ -125,7 +125,6 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
         require_comparable(editor.find(child.name), key, editor.find(key.parent))
         if key.is_valid:
             validate(editor, child.name, key)
-    return is_copied
 
 
 def with_typed_expressions(table: TableDefinition, columns: set[str]) -> TableDefinition:

@@ -197,8 +197,9 @@ class Editor:
         is_first = not tx.writes_pages
         if is_first and space.head.format < 2:  # fails while nodes may still return to a release without format 2
             self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
+        count = space.definition_count
         self.guarded(lambda: tx.lock_for_definition(wanted))
-        if is_first and space.head.schema != self._first_schema:
+        if is_first and (space.head.schema != self._first_schema or space.definition_count != count):
             self._catalog = None
         if is_first and len(names) < len(tables):
             self.lock(*tables)
