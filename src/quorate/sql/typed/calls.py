@@ -27,6 +27,7 @@ from quorate.sql.typed.operands import (
     unified,
 )
 from quorate.sql.typed.overloads import choose, is_ambiguous
+from quorate.sql.typed.own_functions import OWN_FUNCTIONS
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, type_of, vector_call
@@ -83,7 +84,8 @@ def is_left_to_sqlite(name: str, arguments: Sequence[Value]) -> bool:
 
 def _is_own(call: nodes.FunctionCall, arguments: Sequence[Value]) -> bool:
     """Return whether a call means a function of the application. Those of hstore keep the calls with their type."""
-    return call.is_foreign and all(one.type.name != "hstore" for one in arguments)
+    is_named = call.is_foreign or folded(call.name) in OWN_FUNCTIONS.get()
+    return is_named and all(one.type.name != "hstore" for one in arguments)
 
 
 def is_built_in(name: str) -> bool:
@@ -238,7 +240,7 @@ def compile_call(call: nodes.FunctionCall, scope: Scope) -> Value:
         value = applied(name, arguments[1:])
     elif name == "enum_range" and len(arguments) == 1 and (labels := labels_of(arguments[0].collation)):
         value = applied("array_of", [arguments[0].renamed(literal(one)) for one in labels])
-    elif len(arguments) == 1 and not call.is_foreign and _is_cast(name, arguments[0]):
+    elif len(arguments) == 1 and not _is_own(call, arguments) and _is_cast(name, arguments[0]):
         value = scope.value(nodes.Cast(call.arguments[0], SqlType(name)))
     elif _is_own(call, arguments) or is_left_to_sqlite(name, arguments):
         if REFUSED_TYPES.fullmatch(name) or name.startswith(("st_", "postgis_")) or name == "pg_notify":

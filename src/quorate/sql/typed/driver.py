@@ -35,6 +35,7 @@ from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
+from quorate.sql.typed.own_functions import with_own_functions
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
@@ -276,7 +277,7 @@ class TypedDriver:
                 raise sql_error("42P02", "a definition cannot have parameters; write the values into it")
             self._settings.apply()
             self.selected_count = -1
-            with self._as_one(), in_zone(self._settings.time_zone):
+            with self._as_one(), in_zone(self._settings.time_zone), with_own_functions(self._space.own_words):
                 self.define(sql)
             return Outcome((), (), self.selected_count if self._connection._is_strict else -1)
         if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):

@@ -1,6 +1,11 @@
 """The functions that were built in after the release f88801c7. One of the application keeps its place before them."""
 
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
+
+from quorate.sqlcore import Tokens
 
 _NAMES: Final = """
 _pg_expandarray akeys atanh avals col_description cosh current_catalog current_role current_schemas current_user
@@ -19,3 +24,22 @@ set_limit shobj_description show_limit sinh skeys slice slice_array svals to_reg
 to_regprocedure to_regrole to_regtype unistr user uuid_send
 """
 LATER_FUNCTIONS: Final = frozenset(_NAMES.split())
+OWN_FUNCTIONS: Final = ContextVar[frozenset[str]]("own functions", default=frozenset())
+"""Those of them that mean the application's in the text that is being compiled."""
+
+
+@contextmanager
+def with_own_functions(names: Iterable[str]) -> Iterator[None]:
+    """Compile for an application that has some functions."""
+    token = OWN_FUNCTIONS.set(LATER_FUNCTIONS.intersection(names))
+    try:
+        yield
+    finally:
+        OWN_FUNCTIONS.reset(token)
+
+
+def foreign_calls(definition: str) -> list[str]:
+    """Return the functions that a stored definition leaves to SQLite or the application. Only those are in quotes."""
+    tokens = Tokens(definition)
+    names = (place - 1 for place in tokens.closing if tokens.texts[place] == "(")
+    return [tokens.name(place) for place in names if tokens[place].startswith('"')]

@@ -17,7 +17,7 @@ from quorate.sql.typed.explanations import wants_analysis
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.own_functions import LATER_FUNCTIONS
+from quorate.sql.typed.own_functions import LATER_FUNCTIONS, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
@@ -117,19 +117,7 @@ def parse_for(text: str, own_words: set[str]) -> Parsed:
     """Parse a statement for a connection whose own functions may have the names of later built-in ones."""
     if LATER_FUNCTIONS.isdisjoint(own_words):
         return parse(text)
-    names = LATER_FUNCTIONS & own_words
-    if len(text) <= _PARSED_LENGTH_MAX:
-        return _parse_with_own(text, names)
-    return _parse_with_own.__wrapped__(text, names)
-
-
-@lru_cache(1024)
-def _parse_with_own(text: str, names: frozenset[str]) -> Parsed:
-    parsed = _parse(text)
-    for node in walk(parsed.tree):
-        if isinstance(node, nodes.FunctionCall) and folded(node.name) in names:
-            node.is_foreign = True
-    return parsed._replace(own_functions=names)
+    return parse(text)._replace(own_functions=LATER_FUNCTIONS & own_words)
 
 
 class Prepared:
@@ -281,8 +269,8 @@ class TypedSchema:
         for one in (variants := self._statements.get(key, [])):
             if not one.depends_on_values or one.fits(values):
                 return one
-        decided, decimals = decided_types(parsed.tree, self, types)
-        with in_zone(zone):
+        with in_zone(zone), with_own_functions(parsed.own_functions):
+            decided, decimals = decided_types(parsed.tree, self, types)
             compiled, routines = self.compiled(parsed, decided, values)
             checks = unseen_checks(parsed.tree, self.catalog) if isinstance(parsed.tree, nodes.Change) else []
         if parsed.explanation:

@@ -19,7 +19,7 @@ from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import SqlType, library, same, sql_error, uncertain
+from quorate.sqlvalues import SqlType, library, same, sql_error
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
@@ -329,11 +329,10 @@ class Scope:
                 raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
             if found:
                 return self.bind(reference, found[0], owner)
-        if reference.column in ("xmin", "xmax", "cmin", "cmax"):
-            raise unsupported(f"the system column {reference.column}", "keep a version in a column of your own")
+        if reference.column in ("xmin", "xmax", "cmin", "cmax", "tableoid"):
+            raise unsupported(f"the system column {reference.column}", "keep that value in a column of your own")
         table = f"{reference.table}." if reference.table else ""
-        error = sql_error("42703", f'column {table}"{reference.column}" does not exist')
-        raise uncertain(error) if reference.column in ("xmin", "xmax", "cmin", "cmax", "tableoid") else error
+        raise sql_error("42703", f'column {table}"{reference.column}" does not exist')
 
     def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
         """Record that a term stands for a column of this scope, or of one around it."""

@@ -12,6 +12,7 @@ from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
 from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_names
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
+from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
@@ -230,7 +231,7 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
 
 
 def _view_rows(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows:
-    with with_literals_in(zone_of_literals(view.definition)):
+    with with_literals_in(zone_of_literals(view.definition)), with_own_functions(foreign_calls(view.definition)):
         return _subquery(item, Parser(view.query).query(), scope, None)
 
 

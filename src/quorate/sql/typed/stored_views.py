@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from quorate.sql.typed.local_times import ZONE, in_zone
+from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Scope, Unit
@@ -48,7 +49,8 @@ def _text_now(view: Relation, outer: Unit) -> str | None:
     try:
         query = Parser(view.query).query()
         unit = Unit(outer.relations, outer.compile_term, outer.compile_query, tree=query, is_stored=True)
-        rows = Scope(unit).rows(query)
+        with with_own_functions(foreign_calls(view.definition)):
+            rows = Scope(unit).rows(query)
     except (sqlite3.ProgrammingError, sqlite3.NotSupportedError, sqlite3.DataError):
         return None
     if any(one.hides_another for one in unit.tables):

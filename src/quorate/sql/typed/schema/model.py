@@ -200,7 +200,7 @@ class NamedDefinition(Part, frozen=True):
     values: tuple[str, ...] = ()
     # Only in SQL format 3. None keeps the comment that PostgreSQL supplies.
     comment: str | None = None
-    # Only in SQL format 3, once a label was added. See `sort_orders`.
+    # Once a label was added; see `sort_orders`. f88801c7 ignores them, and drops them when it alters the type.
     orders: tuple[float, ...] = ()
 
     @property

@@ -134,7 +134,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         place = read_place() + (side == "after") if side else len(labels)
         labels[place:place] = [added] * (action == "add value" or added not in labels)
     new = replace(old, name=name, values=tuple(labels))
-    if len(labels) > len(old.values) > 0 and editor.has_format_3:
+    if len(labels) > len(old.values) > 0:
         new = replace(new, orders=_orders_with(old, place))
     _store(editor, "type", new)
     if name != old.name:

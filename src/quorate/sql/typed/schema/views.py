@@ -14,6 +14,7 @@ from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
 from quorate.sql.typed.operands import ASCII, BYTEWISE
+from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.queries import compile_query
@@ -329,7 +330,7 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
         if entry.kind == "view" and (view := editor.catalog.relation(folded(entry.name))):
             refuse_captured_names(view, Unit(editor.catalog, compile_term, compile_query))
         try:
-            with with_literals_in(zone_of_literals(entry.sql)):
+            with with_literals_in(zone_of_literals(entry.sql)), with_own_functions(foreign_calls(entry.sql)):
                 text = editor.storable(f"CREATE {entry.kind.upper()} {_compiler_of(entry)(editor, old)}")
         except (sqlite3.ProgrammingError, sqlite3.DataError) as cause:
             raise unsupported(f"this change of a column that {_described(entry)} uses", str(cause)) from None
