@@ -6,6 +6,7 @@ import pytest
 
 from quorate.sqlcore import formats
 from quorate.sqlvalues import SIGNATURES
+from tests.contract.conftest import make_cluster  # noqa: F401  (a fixture)
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
 from tests.unit.test_sql_typed_schemas import db, site  # noqa: F401  (fixtures)
 
@@ -37,6 +38,17 @@ def wait_for_the_node():
     print("noticed")
 quorate.shutdown.closers.append(wait_for_the_node)
 db = quorate.sync.open(":memory:")
+"""
+ADD_LABEL = """
+import sys, quorate.sql, quorate.sync
+_, url, label = sys.argv
+with quorate.sync.connect(url) as db:
+    sql = quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)
+    if label == "a":
+        sql.execute("CREATE TYPE step AS ENUM ('z')")
+    sql.execute(f"ALTER TYPE step ADD VALUE '{label}' BEFORE 'z'")
+    if label in ("b", "d"):
+        print(sql.execute("SELECT enumlabel, enumsortorder FROM pg_enum ORDER BY 2").fetchall())
 """
 STOCK = """
 CREATE TABLE stock (item text PRIMARY KEY, price int, n int); INSERT INTO stock VALUES ('tea', 3, 1), ('gift', 0, 5);
@@ -97,3 +109,30 @@ def test_the_migration_of_tickets_needs_no_upgrade_of_the_tables(engine, tmp_pat
 @pytest.mark.slow
 def test_a_temporary_store_that_is_left_open_reports_no_loss():
     assert run_python(ROOT, "-c", LEFT_OPEN, timeout=300) == b"noticed\n"
+
+
+def test_no_later_built_in_hides_a_function_of_the_application_in_a_definition(site):
+    site.typed.create_function("sinh", 1, lambda _: 7, deterministic=True)
+    site.typed.execute(
+        """CREATE TABLE wave (n int DEFAULT sinh(0) CHECK (sinh(n) = 7), at timestamptz);
+        CREATE VIEW shown AS SELECT n, sinh(n), at::date FROM wave"""
+    )
+    for zone in ("UTC", "Asia/Tokyo"):
+        site.typed.execute(f"SET TIME ZONE '{zone}'; DELETE FROM wave; INSERT INTO wave (at) VALUES (NULL)")
+        assert site.rows("SELECT * FROM shown") == [(7, 7, None)]
+    site.typed.execute("DROP TABLE wave CASCADE")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_sort_orders_of_an_enum_need_no_new_format(make_cluster):
+    cluster = make_cluster(1)
+    cluster.start()
+
+    def run(tree, label):
+        return run_python(tree, "-c", ADD_LABEL, cluster.url, label).decode().strip()
+
+    run(source_tree(FOURTH), "a")
+    assert run(ROOT, "b") == "[('a', 1.0), ('b', 1.5), ('z', 2.0)]"
+    run(source_tree(FOURTH), "c")
+    assert run(ROOT, "d") == "[('a', 1.0), ('b', 2.0), ('c', 3.0), ('d', 3.5), ('z', 4.0)]"

@@ -73,6 +73,7 @@ _OF_SCHEMA: Final = (
     "pg_get_function_arguments(oid) -> text",
     "pg_get_function_identity_arguments(oid) -> text",
     "pg_get_function_result(oid) -> text",
+    "pg_get_function_sqlbody(oid) -> text",
     "pg_get_functiondef(oid) -> text",
     "pg_get_indexdef(oid) -> text",
     "pg_get_indexdef(oid, int4, bool) -> text",
@@ -116,7 +117,7 @@ declare("pg_tablespace_location(oid) -> text", "substr('', {0})")
 declare("pg_get_expr(text, oid) -> text", "({0} ->> 0)")
 declare("pg_get_expr(text, oid, bool) -> text", "({0} ->> {2})")
 # Nothing can exist that these describe.
-declare("pg_get_statisticsobjdef_columns pg_get_partkeydef pg_get_function_sqlbody(oid) -> text", "(NULL)")
+declare("pg_get_statisticsobjdef_columns pg_get_partkeydef(oid) -> text", "(NULL)")
 declare("shobj_description(oid, text) -> text", "(NULL)")
 declare("pg_is_other_temp_schema(oid) -> bool", "({0} < 0)")
 declare("pg_encoding_to_char(int4) -> name", "pg_catalog('pg_encoding_to_char', {0})")

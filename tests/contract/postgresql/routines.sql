@@ -525,3 +525,81 @@ CREATE TRIGGER tell AFTER INSERT ON item FOR EACH ROW WHEN (NEW.size = 'm') EXEC
 ?ALTER TYPE size RENAME VALUE 's' TO 'small'
 ?ALTER TYPE size RENAME VALUE 'm' TO 'medium'
 ALTER TYPE size RENAME VALUE 'l' TO 'large'
+
+-- the depth in a cascade, and the rows of an upsert
+CREATE TABLE part (id int PRIMARY KEY REFERENCES item ON DELETE CASCADE, n int, twice int GENERATED ALWAYS AS (2 * n) STORED)
+CREATE FUNCTION guard() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+  IF pg_trigger_depth() = 1 THEN RAISE 'only with its item'; END IF; RETURN OLD; END $$
+CREATE TRIGGER guard BEFORE DELETE ON part FOR EACH ROW EXECUTE FUNCTION guard()
+CREATE TRIGGER direct AFTER INSERT OR DELETE ON part FOR EACH ROW WHEN (pg_trigger_depth() = 0) EXECUTE FUNCTION tell(007)
+CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.id := coalesce(NEW.id, NEW.n); RETURN NEW; END $$
+CREATE TRIGGER a BEFORE INSERT ON item FOR EACH ROW EXECUTE FUNCTION tell()
+CREATE TRIGGER b BEFORE INSERT ON item FOR EACH ROW EXECUTE FUNCTION fill()
+INSERT INTO item (id, n) VALUES (DEFAULT, 5), (NULL, 6) RETURNING id
+!INSERT INTO item (id, n) VALUES (NULL, NULL)
+?UPDATE item SET id = DEFAULT
+INSERT INTO part VALUES (1, 1)
+INSERT INTO part VALUES (1, 7) ON CONFLICT (id) DO UPDATE SET n = excluded.twice RETURNING *
+!DELETE FROM part
+DELETE FROM item
+
+-- names that differ in case
+CREATE TABLE "Post" ("userId" int); INSERT INTO "Post" VALUES (1), (2)
+SELECT -"userId" AS userid FROM "Post" ORDER BY "userId"
+SELECT "userId" / 9 AS userid, count(*) FROM "Post" GROUP BY userid
+CREATE FUNCTION "Own"(userId int) RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM "Post" WHERE "userId" = userId'
+DROP FUNCTION IF EXISTS own
+SELECT "Own"(1)
+DO $$ DECLARE userId int := 1; BEGIN RAISE INFO '%', (SELECT count(*) FROM "Post" WHERE "userId" = userId); END $$
+!DO $$ BEGIN FOR "userId" IN 1..1 LOOP PERFORM "userId" FROM "Post"; END LOOP; END $$
+?CREATE OR REPLACE FUNCTION own(userId int) RETURNS bigint RETURN 1
+?CREATE FUNCTION both_ways("A" int, a int) RETURNS int RETURN a
+?WITH post AS (SELECT 1) SELECT * FROM "Post"
+?DROP TABLE IF EXISTS nothing, post
+?CREATE TABLE IF NOT EXISTS post (n int)
+?ALTER TABLE "Post" ADD COLUMN IF NOT EXISTS userid int
+?CREATE TEMP TABLE IF NOT EXISTS item (n int)
+ALTER TABLE "Post" ADD COLUMN IF NOT EXISTS "userId" int; DROP TABLE IF EXISTS "Post"
+
+-- views and bodies after later definitions
+INSERT INTO item (n) VALUES (5)
+CREATE SEQUENCE turn
+CREATE VIEW shown AS SELECT to_jsonb(s)::text AS doc, nextval('turn') FROM (SELECT n FROM item) s
+ALTER TABLE item RENAME n TO m; ALTER SEQUENCE turn RENAME TO earlier; CREATE SEQUENCE turn START 9
+SELECT * FROM shown
+COMMENT ON VIEW shown IS 'all'; COMMENT ON COLUMN shown.doc IS 'one'
+?CREATE OR REPLACE TEMP VIEW shown AS SELECT 'a' AS doc, 1::bigint AS nextval
+CREATE OR REPLACE VIEW shown AS SELECT name::text AS doc, id::bigint AS nextval, m > 5 AND 1 / (m - 5) > 0 AS is_big FROM item
+SELECT is_big, obj_description('shown'::regclass), col_description('shown'::regclass, 1) FROM shown
+?DELETE FROM shown
+CREATE TABLE best AS SELECT name::text, max(price) FROM item GROUP BY name
+INSERT INTO best VALUES ('more than eight', 0.125) RETURNING *
+CREATE FUNCTION logged(n int) RETURNS bigint RETURN (SELECT count(n) + nextval('turn') FROM log)
+CREATE FUNCTION one() RETURNS int RETURN 1
+SELECT prosrc, pg_get_functiondef(oid) FROM pg_proc WHERE proname = 'one'
+?ALTER TABLE log ADD n int
+?ALTER SEQUENCE turn RENAME TO other
+!DROP TABLE log
+DROP TABLE log CASCADE
+SELECT count(*) FROM pg_proc WHERE proname = 'logged'
+
+-- the types of the catalog
+CREATE FUNCTION summary(t regclass, c regconfig = 'simple') RETURNS text LANGUAGE plpgsql AS $$ DECLARE o oid := t; BEGIN
+  RETURN concat(t, to_tsvector(c, 'cats'), (SELECT max(attnum) FROM pg_attribute WHERE attrelid = o)); END $$
+SELECT summary('public.ITEM'), summary(oid, 'english') FROM pg_class WHERE relname = 'log'
+!SELECT summary('nothing')
+SELECT pg_get_function_identity_arguments('summary'::regproc), format_type(25, 4), to_regtype('pg_catalog.char')::text
+SELECT amname, pg_typeof('a'::varchar || ARRAY['b'])::text FROM pg_am ORDER BY 1
+
+-- the order of calls
+CREATE SEQUENCE turn; CREATE TABLE ticket (n bigint DEFAULT nextval('turn'), code text)
+INSERT INTO ticket (code, n) VALUES (currval('turn'), nextval('turn')) RETURNING *
+INSERT INTO ticket (code) VALUES (currval('turn')) RETURNING *
+CREATE FUNCTION issue(found bool = false) RETURNS bool LANGUAGE plpgsql AS 'BEGIN INSERT INTO ticket DEFAULT VALUES; RETURN found; END'
+SELECT issue(), current_setting('timezone')
+?SELECT currval('turn'), issue()
+DO $$ DECLARE b bool; BEGIN FOR b IN SELECT issue() FROM generate_series(1, 3) LOOP NULL; END LOOP; END $$
+?DO $$ DECLARE b bool; BEGIN FOR b IN SELECT issue() FROM generate_series(1, 11) LOOP EXIT; END LOOP; END $$
+CREATE INDEX ON ticket ((n + 1))
+SELECT n, n > 1 AND 1 / (n - 1) > 0 FROM ticket ORDER BY 1
+DO $$ BEGIN EXECUTE 'SELECT n > 1' || repeat(' AND 1 / (n - 1) > 0', 40) || ' FROM ticket'; END $$

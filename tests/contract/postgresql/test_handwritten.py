@@ -75,3 +75,8 @@ def test_a_table_without_columns_shows_none(pair):
         SELECT 1.5, *, true FROM bare"""
     assert differences(pair, script) == []
     assert [one.execute("SELECT * FROM bare").fetchall() for one in pair] == [[()], [()]]
+
+
+def test_a_plus_sign_takes_the_name_from_a_column(pair):
+    cursors = [one.execute("SELECT +n, +n AS m, n FROM generate_series(1, 2) n") for one in pair]
+    assert [[column[0] for column in one.description] for one in cursors] == [["?column?", "m", "n"]] * 2

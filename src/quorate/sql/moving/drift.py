@@ -39,7 +39,8 @@ _QUERIES: Final = (
     f"""SELECT '', 'the list of options of view ' || relname, array_to_string(reloptions, ', ')
       FROM {_RELATIONS} WHERE relkind = 'v'""",
     f"""SELECT proname || '()', 'function ' || proname, concat('(', pg_get_function_arguments(oid), ') ',
-      pg_get_function_result(oid), CASE WHEN proisstrict THEN ' STRICT' END, ' AS ', prosrc)
+      pg_get_function_result(oid), CASE WHEN proisstrict THEN ' STRICT' END, ' AS ',
+      coalesce(nullif(prosrc, ''), pg_get_functiondef(oid)))
       FROM pg_proc WHERE pronamespace = {_HERE}""",
     f"""SELECT typname, 'type ' || typname, string_agg(enumlabel, ', ' ORDER BY enumsortorder)
       FROM pg_type t JOIN pg_enum ON enumtypid = t.oid WHERE typnamespace = {_HERE} GROUP BY typname""",

@@ -400,7 +400,7 @@ def _over_rows(call: nodes.FunctionCall, name: str, arguments: list[Value], scop
             f"{name}({'DISTINCT ' * call.is_distinct}{', '.join(map(_for_sqlite, arguments))}{order}){over}", DYNAMIC
         )
     if role_of(name) != "aggregate":
-        raise sql_error("42809", f"there is no aggregate or window function {name}")
+        raise uncertain(sql_error("42809", f"there is no aggregate or window function {name}"))
     if call.is_distinct and not order and name.endswith("_agg") and arguments:  # PostgreSQL sorts to find duplicates
         order = f" ORDER BY {arguments[0].ordered} NULLS LAST"
     if scope.unit.has_fast_forms and not call.is_distinct:

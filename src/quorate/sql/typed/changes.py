@@ -61,6 +61,7 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     refuse_internal_table(table.name, is_typed=table.is_typed)
     if table.is_materialized:
         raise sql_error("42809", f'cannot change materialized view "{table.name}"')
+    _refuse_default_ids(change.assignments, table)
     skipped = _skipped_exclusions(change, table)
     if skipped:  # each row is then a statement of its own
         if effects.stale_in_returning:
@@ -119,6 +120,13 @@ def from_and_where(change: nodes.Change, scope: Scope) -> tuple[str, list[str]]:
     origin = f" FROM {compile_origin(change.origin, scope)}" if change.origin else ""
     conditions = [compile_filter(change.where, scope)] if change.where else []
     return origin, conditions
+
+
+def _refuse_default_ids(assignments: nodes.Assignments, table: Relation) -> None:
+    for names, term in assignments:
+        for column, value in zip(_columns(table, names), nodes.fields_of(term), strict=False):
+            if value == _DEFAULT and column.identity and column.default == "NULL":
+                raise unsupported(f'SET "{column.name}" = DEFAULT', "use nextval(pg_get_serial_sequence(...))")
 
 
 def _skipped_exclusions(change: nodes.Change, table: Relation) -> tuple[str, ...]:
@@ -180,6 +188,8 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):
         columns = columns if names else columns[: len(query.body.rows[0])]
+        if len(query.body.rows) == 1 and table.is_typed and _uses_sequences(query.body):
+            return _row_in_order(query.body.rows[0], columns, table, scope)
         others = _left_out(table, columns)
         texts = ", ".join(
             f"({', '.join(_stored(row, columns, scope) + [one.default for one in others])})" for row in query.body.rows
@@ -192,6 +202,22 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         _check_writable(column)
     others, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
     return columns + others, f"{rows.text(values + [one.default for one in others])} WHERE 1"
+
+
+def _uses_sequences(rows: nodes.ValueRows) -> bool:
+    calls = (one for one in walk(rows) if isinstance(one, nodes.FunctionCall))
+    return any(one.name in ("nextval", "currval", "lastval") for one in calls)
+
+
+def _row_in_order(
+    terms: list[nodes.Term], named: list[TypedColumn], table: Relation, scope: Scope
+) -> tuple[list[TypedColumn], str]:
+    """PostgreSQL computes the values and the defaults of a single row in the order of the table's columns."""
+    _check_counts(terms, named)
+    pairs: dict[str, tuple[TypedColumn, nodes.Term]] = {one.name: (one, _DEFAULT) for one in table.columns.values()}
+    pairs |= {column.name: (column, term) for column, term in zip(named, terms, strict=True)}
+    columns, values = zip(*pairs.values(), strict=True)
+    return [one for one in columns if not one.is_generated], f"VALUES ({', '.join(_stored(values, columns, scope))})"
 
 
 def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn]:

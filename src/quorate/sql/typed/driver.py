@@ -205,6 +205,8 @@ class TypedDriver:
             return sql_error("42883" if found[1] == "function" else "42704", f"{found[1]} {found[2]} does not exist")
         if self._connection._is_strict and isinstance(error, apsw.SQLError) and str(error).endswith(": syntax error"):
             return sql_error("42601", str(error))
+        if self._connection._is_strict and isinstance(error, apsw.SQLError) and str(error).endswith("it is a view"):
+            return unsupported("a write to a view", "write to its table")
         schema = self._known() or self._own
         result = translated(error, schema.catalog if schema else Catalog([]))
         if self._own and getattr(result, "sqlstate", "") == "23503" and not getattr(result, "constraint_name", ""):
@@ -515,7 +517,7 @@ class TypedDriver:
             if words[1:] == ["sequence"]:
                 run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name), separate_ids)
             else:
-                run_definition(self, text)
+                run_definition(self, text, heeds_case=self._connection._is_strict)
             listing = known_listing(self._space)
         finally:
             if words[0] not in ("set", "refresh"):

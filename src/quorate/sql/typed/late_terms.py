@@ -15,7 +15,9 @@ from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import relations_below
 from quorate.sqlcore import folded
@@ -49,9 +51,19 @@ def computed_columns(expressions: Iterable[str]) -> frozenset[str]:
     return frozenset(folded(one.column) for one in walk(terms) if isinstance(one, nodes.Reference))
 
 
+def _is_connective(node: object) -> bool:
+    return isinstance(node, nodes.Operation) and node.name in ("and", "or")
+
+
+def _has_connective_in_index(table: Relation) -> bool:
+    texts = (text for index in table.indexes for text in index.expressions)
+    return any(word in ("and", "or") for text in texts for word in Reader(text).words)
+
+
 def may_have_late_terms(all_nodes: list[object]) -> bool:
     """Return whether some queries have a condition, and a term with a column that may fail."""
     has_condition = any(isinstance(one, nodes.Select) and one.where for one in all_nodes)
+    has_condition = has_condition or any(map(_is_connective, all_nodes))
     return has_condition and any(isinstance(one, nodes.Reference) for one in walk(list(filter(may_fail, all_nodes))))
 
 
@@ -61,7 +73,8 @@ def needs_protection(terms: list[nodes.Term], scope: Scope) -> bool:
         return False
     failing = list(filter(may_fail, walk(terms, may_fail)))
     names = {folded(one.column) for one in walk(failing) if isinstance(one, nodes.Reference)}
-    return bool(names.difference(*(table.computed_in_indexes for table in scope.unit.tables)))
+    tables = filter(_has_connective_in_index, scope.unit.tables)
+    return bool(names.difference(*(table.computed_in_indexes for table in tables)))
 
 
 def late_terms(term: nodes.Term, scope: Scope) -> Iterator[nodes.Term]:

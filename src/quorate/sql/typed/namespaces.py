@@ -35,6 +35,7 @@ class Source:
 
     def __init__(self, name: str, columns: list[Value], relation: Relation | None = None, qualifier: str = "") -> None:
         self.name, self.relation, self.qualifier = folded(name), relation, qualifier
+        self.spelled_name = name
         self.columns = columns
         # The table whose rows it has. A copy of a table has its primary key, but not its rowid or its indexes.
         self.original = relation
@@ -94,7 +95,7 @@ class Source:
 
     def with_values(self, convert: Callable[[Value], Value]) -> Source:
         """Return a copy in which the same names mean other values."""
-        return Source(self.name, [convert(one.value) for one in self.shown()], qualifier=self.qualifier)
+        return Source(self.spelled_name, [convert(one.value) for one in self.shown()], qualifier=self.qualifier)
 
 
 @dataclass(slots=True)

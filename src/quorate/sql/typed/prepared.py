@@ -96,8 +96,10 @@ def _parse(text: str) -> Parsed:
         analyzed = parser.source(parser.place, len(parser.words))
     tree = parser.statement()
     if isinstance(tree, nodes.Query) and isinstance(tree.body, nodes.Select):
-        for term, _ in tree.body.items:
+        for place, (term, alias) in enumerate(tree.body.items):
             refuse_bit_string(term)
+            if not alias and any(one is term for one in parser.after_plus):  # views and subqueries keep the name
+                tree.body.items[place] = (term, "?column?")
     return Parsed(text, tree, tuple(parser.parameters), parser.position_count, parser.mark_count, explanation, analyzed)
 
 

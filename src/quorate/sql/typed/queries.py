@@ -82,6 +82,8 @@ def compile_common(
         def declare(columns: list[Value], table: nodes.CommonTable = table, alias: str = alias) -> None:
             named = with_names([one._replace(is_nullable=True) for one in columns], table.column_names)
             scope.common[folded(table.name)] = (alias, named)
+            if not table.is_copy:
+                scope.common_names[folded(table.name)] = table.name
 
         declare((rows := compile_query(table.query, scope, declare if table.may_recurse else None)).columns)
         is_recursive = table.may_recurse and _uses_of(table, table.query)

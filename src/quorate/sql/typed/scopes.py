@@ -16,10 +16,10 @@ from quorate.sql.typed.facts import Facts, Mark, Role
 from quorate.sql.typed.namespaces import JoinAlias, Namespace, Source, Visible
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import Relation, Relations
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.syntax import literal, require_spelling, unsupported
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import SqlType, library, same, sql_error
+from quorate.sqlvalues import SqlType, library, same, sql_error, uncertain
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""
@@ -181,6 +181,11 @@ class Unit:
             library.install(engine)
             return literal(engine.execute(f"SELECT {self.inlined(sql, object)}").get)
 
+    @property
+    def heeds_case(self) -> bool:
+        """Whether the exact spelling decides between two names. Programs with SQLite's tables rely on its rules."""
+        return all(one.is_typed for one in self.tables)
+
     def is_stored_function(self, name: str) -> bool:
         """See `StoredFunctions`."""
         return self.functions is not None and self.functions.knows(name)
@@ -199,8 +204,12 @@ class Scope:
     sources: list[Source] = field(default_factory=list)
     # For each table of WITH, the name that SQLite has for it, and its columns.
     common: dict[str, tuple[str, list[Value]]] = field(default_factory=dict)
+    # Their names as the statement spells them.
+    common_names: dict[str, str] = field(default_factory=dict)
     # Those of them that stand for a stored table.
     copies: tuple[str, ...] = ()
+    # Around the source of a view: the tables without the columns that were added after it.
+    earlier_tables: Relations | None = None
     windows: dict[str, nodes.Window] = field(default_factory=dict)
     # The comparisons that USING stands for, by the id of each join.
     using: dict[int, list[nodes.Term]] = field(default_factory=dict)
@@ -300,7 +309,15 @@ class Scope:
     def _required_table(self, name: str) -> tuple[Scope, Source | JoinAlias]:
         if (found := self.table(folded(name))) is None:
             raise sql_error("42P01", f'missing FROM-clause entry for table "{name}"')
+        _, table = found
+        spellings = (one.spelled_name for scope in self.chain() for one in scope.sources)
+        if isinstance(table, Source) and name in spellings and self.unit.heeds_case:
+            require_spelling(name, table.spelled_name)
         return found
+
+    def exact_columns(self, name: str) -> list[Visible]:
+        """Like `own_columns`, for a name with its case."""
+        return [one for one in self.own_columns(folded(name)) if one.value.name == name]
 
     def _meanings(self, reference: nodes.Reference) -> Iterator[tuple[Scope, list[Visible]]]:
         """Yield what a name can mean, in the order of preference."""
@@ -311,6 +328,9 @@ class Scope:
             if isinstance(table, Source):
                 yield scope, table.hidden(name)
             return
+        if self.unit.heeds_case:
+            for scope in self.chain():
+                yield scope, scope.exact_columns(reference.column)
         for scope in self.chain():
             yield scope, scope.own_columns(name)
         for scope in self.chain():
@@ -332,7 +352,9 @@ class Scope:
         if reference.column in ("xmin", "xmax", "cmin", "cmax", "tableoid"):
             raise unsupported(f"the system column {reference.column}", "keep that value in a column of your own")
         table = f"{reference.table}." if reference.table else ""
-        raise sql_error("42703", f'column {table}"{reference.column}" does not exist')
+        error = sql_error("42703", f'column {table}"{reference.column}" does not exist')
+        reads_catalog = any(one.oid for scope in self.chain() for one in scope.sources)
+        raise uncertain(error) if reads_catalog else error
 
     def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
         """Record that a term stands for a column of this scope, or of one around it."""

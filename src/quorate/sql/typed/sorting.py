@@ -29,6 +29,17 @@ class QueryKey(NamedTuple):
         return [str(self.position) if self.position and not self.value.is_stored_in_order else self.value.ordered]
 
 
+def _named_outputs(name: str, outputs: list[Output], scope: Scope, *, prefers_input: bool) -> list[QueryKey]:
+    """Return the columns of the result that a bare name means. In `f(day) AS "Day"`, there are two names."""
+    similar = [QueryKey(*one, at) for at, one in enumerate(outputs, 1) if folded(one.value.name) == folded(name)]
+    exact = [one for one in similar if one.value.name == name]
+    if scope.unit.heeds_case and bool(exact) != bool(scope.exact_columns(name)):
+        return exact
+    if prefers_input and scope.own_columns(folded(name)):
+        return []
+    return exact or similar
+
+
 def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefers_input: bool = False) -> QueryKey:
     """Compile a key. A number or a bare name can mean a column of the result."""
     facts = scope.unit.facts
@@ -36,17 +47,12 @@ def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefer
         if not 1 <= position <= len(outputs):
             raise sql_error("42P10", f"position {position} of ORDER BY or GROUP BY is not in select list")
         return QueryKey(*outputs[position - 1], position)
-    if (
-        isinstance(term, nodes.Reference)
-        and not term.table
-        and not (prefers_input and scope.own_columns(folded(term.column)))
-    ):
-        columns = [QueryKey(*one, at) for at, one in enumerate(outputs, 1)]
-        for spelled in (str, folded):
-            if found := [one for one in columns if spelled(one.value.name) == spelled(term.column)]:
-                if not all(facts.is_same(one.term, found[0].term) for one in found):
-                    raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
-                return found[0]
+    if isinstance(term, nodes.Reference) and not term.table:
+        found = _named_outputs(term.column, outputs, scope, prefers_input=prefers_input)
+        if not all(facts.is_same(one.term, found[0].term) for one in found):
+            raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
+        if found:
+            return found[0]
     value = scope.value(term)
     if not prefers_input and (indexed := as_indexed(value, scope)):
         return QueryKey(term, indexed)

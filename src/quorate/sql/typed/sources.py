@@ -14,10 +14,16 @@ from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_n
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
-from quorate.sql.typed.stored_views import depends_on_session, is_as_stored, refuse_captured_names, zone_of_literals
-from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.stored_views import (
+    depends_on_session,
+    is_as_stored,
+    refuse_captured_names,
+    tables_as_created,
+    zone_of_literals,
+)
+from quorate.sql.typed.syntax import require_spelling, unsupported
 from quorate.sql.typed.system.layouts import SYSTEM_SCHEMAS, system_tables
 from quorate.sql.typed.terms import compile_filter
 from quorate.sql.typed.tree_search import walk
@@ -77,13 +83,16 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
     if isinstance(origin.origin, nodes.FunctionCall):
         text, source = _function(origin, origin.origin, scope)
     elif isinstance(origin.origin, nodes.Query):
-        rows = _subquery(origin, origin.origin, scope, scope.outer)
+        rows = _subquery(origin, origin.origin, scope, Scope(scope.unit, scope.outer))
         text, source = _derived(f"({rows.subquery()})", rows.columns, origin.alias, scope, is_hidden=is_hidden)
     else:
         text, source = _table(origin, origin.origin, scope, is_hidden=is_hidden)
-    if origin.column_names:
+    columns = _known_columns(origin, source, scope)
+    if origin.column_names or len(columns) < len(source.columns):
         original = source.original
-        source = Source(source.name, with_names(source.columns, origin.column_names), source.relation, source.qualifier)
+        source = Source(
+            source.spelled_name, with_names(columns, origin.column_names), source.relation, source.qualifier
+        )
         source.original = original
     if not scope.is_joined and scope.unit.facts.is_marked(origin, Role.EFFECT):
         # For a condition on a bare column, SQLite may read all rows into a temporary index.
@@ -93,10 +102,21 @@ def _origin(origin: nodes.FromItem | nodes.Join, scope: Scope, *, is_hidden: boo
     return text
 
 
-def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope, visible: Scope | None) -> Rows:
+def _known_columns(item: nodes.FromItem, source: Source, scope: Scope) -> list[Value]:
+    """Return the columns of a source. A view sees only those that a table had when the view was created."""
+    *_, outermost = scope.chain()
+    if outermost.earlier_tables is None or not isinstance(item.origin, str):
+        return source.columns
+    name = folded(item.origin)
+    if not item.schema and any(name in one.common for one in scope.chain()):
+        return source.columns
+    table = outermost.earlier_tables.relation(name)
+    return source.columns[: len(table.columns)] if table else source.columns
+
+
+def _subquery(item: nodes.FromItem, query: nodes.Query, scope: Scope, beside: Scope) -> Rows:
     """Compile the query of an item, or the narrower one that `push_conditions` has put in its place."""
     unit = scope.unit
-    beside = Scope(unit, visible)
     beside.level = scope.level
     rows = beside.rows(unit.subqueries.setdefault(id(item), query))
     unit.facts.note_mark(item, Mark(rows.volatility))
@@ -125,6 +145,7 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     alias = item.alias or name
     for outer in () if item.schema else scope.chain():
         if folded(name) in outer.common:
+            _refuse_hidden_table(name, outer.common_names.get(folded(name), name), scope.unit)
             text, source = _derived(*outer.common[folded(name)], alias, scope, is_hidden=is_hidden)
             if folded(name) in outer.copies and scope.unit.relations is not None:
                 source.original = scope.unit.relations.relation(folded(name))
@@ -150,6 +171,14 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     if item.alias or item.schema or qualifier != alias:
         text += f" AS {quoted(qualifier)}"
     return f"{text} {item.hint}".rstrip(), table_source(relation, alias, qualifier, scope.unit)
+
+
+def _refuse_hidden_table(name: str, common_name: str, unit: Unit) -> None:
+    """In PostgreSQL, the item `users` of WITH does not hide the table "Users"."""
+    if name != common_name and unit.relations is not None:
+        table = unit.relations.relation(folded(name))
+        if table is not None and table.is_typed and table.name == name:
+            require_spelling(name, common_name)
 
 
 def _require_populated(relations: list[Relation]) -> None:
@@ -221,18 +250,20 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     gains = unit.has_fast_forms or may_have_late_terms(all_nodes)
     if not needs_source and not (gains and is_as_stored(view, unit)):
         return None
+    tables = None
     if needs_source:
         refuse_captured_names(view, unit)
-    rows = _view_rows(item, view, scope)
+        tables = tables_as_created(view, unit)
+    rows = _view_rows(item, view, scope, tables)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]
         return with_stored_names(rows, view.name, names) if follows_session else None
     return rows._replace(columns=with_names(rows.columns, names))
 
 
-def _view_rows(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows:
+def _view_rows(item: nodes.FromItem, view: Relation, scope: Scope, tables: Relations | None = None) -> Rows:
     with with_literals_in(zone_of_literals(view.definition)), with_own_functions(foreign_calls(view.definition)):
-        return _subquery(item, Parser(view.query).query(), scope, None)
+        return _subquery(item, Parser(view.query).query(), scope, Scope(scope.unit, earlier_tables=tables))
 
 
 def _function(item: nodes.FromItem, call: nodes.FunctionCall, scope: Scope) -> tuple[str, Source]:
@@ -324,6 +355,8 @@ def _using(join: nodes.Join, left: Namespace, right: Namespace, scope: Scope) ->
     names = [folded(one) for one in join.using]
     if join.is_natural:
         names = [name for one in left.shown() if right.shown(name := folded(one.value.name))]
+        if scope.unit.heeds_case:
+            names = [name for name in names if left.shown(name)[0].value.name == right.shown(name)[0].value.name]
     conditions = []
     merged = []
     scope.using[id(join)] = []

@@ -58,6 +58,13 @@ def _text_now(view: Relation, outer: Unit) -> str | None:
     return rows.subquery([one.name for one in rows.columns])
 
 
+def tables_as_created(view: Relation, outer: Unit) -> Relations | None:
+    """Return the `EarlierTables` of a view, unless its stored text has left out a column that its source names."""
+    assert outer.relations is not None, "the view was found there"
+    tables = EarlierTables(outer.relations, view.definition)
+    return tables if _text_now(view, Unit(tables, outer.compile_term, outer.compile_query)) else None
+
+
 def is_as_stored(view: Relation, outer: Unit) -> bool:
     """Return whether the source of a view still compiles to its text. A new column can change what a name means."""
     text = _text_now(view, outer)
@@ -89,9 +96,10 @@ def depends_on_session(view: Relation, outer: Unit) -> bool:
         return not is_as_stored(view, outer)
     if not (view.query and ZONE.get()):
         return False
+    unit = Unit(tables_as_created(view, outer) or outer.relations, outer.compile_term, outer.compile_query)
     with in_zone(""):
-        in_utc = _text_now(view, outer)
-    return _text_now(view, outer) != in_utc
+        in_utc = _text_now(view, unit)
+    return _text_now(view, unit) != in_utc
 
 
 def zone_of_literals(definition: str) -> str:

@@ -49,6 +49,13 @@ def unsupported(what: str, advice: str = "") -> sqlite3.Error:
     return sql_error("0A000", f"{what} is not supported{'; ' * bool(advice)}{advice}")
 
 
+def require_spelling(given: str, existing: str) -> None:
+    """Raise an error unless a name has the case of the one that it has found."""
+    if given != existing:
+        what = f'the name "{given}" beside "{existing}", which differs only in case,'
+        raise unsupported(what, "put the exact name in quotes, or choose another one")
+
+
 class Reader:
     """A cursor over the tokens of a plain statement or a stored source. After the last one it shows the empty word."""
 

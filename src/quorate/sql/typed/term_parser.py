@@ -100,6 +100,8 @@ class TermParser(Reader, ABC):
         self.parameters: dict[int | str, int] = {}
         # How many values a sequence of parameters needs, and how many placeholders there are.
         self.position_count = self.mark_count = 0
+        # The terms whose plus sign was dropped.
+        self.after_plus: list[Term] = []
 
     @abstractmethod
     def query(self) -> nodes.Query:
@@ -275,7 +277,10 @@ class TermParser(Reader, ABC):
             may_be_text = isinstance(term, nodes.Parameter) or (
                 isinstance(term, Constant) and isinstance(term.value, str)
             )
-            return term if word == "+" and not may_be_text else Operation(word, [term])
+            if word == "+" and not may_be_text:
+                self.after_plus.append(term)
+                return term
+            return Operation(word, [term])
         return nodes.Star() if self.take("*") else self._literal(word)
 
     def _literal(self, word: str) -> Term:

@@ -172,6 +172,8 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
     target, inner, collation = cast_target(term.type, is_stored=scope.unit.is_stored), term.term, ""
     if target.element == DYNAMIC:
         if (labels := scope.unit.relations.enums().get(term.name) if scope.unit.relations else None) is None:
+            if scope.unit.relations and scope.unit.relations.relation(folded(term.name)):
+                raise unsupported(f'a cast to the rows of "{term.name}"', "cast each column")
             raise sql_error("42704", f'type "{term.name}" does not exist')
         target, collation = TEXT.array if target.is_array else TEXT, enum_collation(labels, is_array=target.is_array)
     if target.is_array and isinstance(inner, Operation) and inner.name == "array":
@@ -476,10 +478,14 @@ def _connected(term: Operation, scope: Scope) -> Value:
     """Compile AND or OR. PostgreSQL looks at its constants before it computes anything."""
     operands = _merged(term, scope)
     texts = [_truth(one, scope).sql for one in operands]
-    is_short = len(texts) <= _CHAIN_LENGTH_MAX and sum(map(len, texts)) <= _REPEATED_LENGTH_MAX
+    is_short = sum(map(len, texts)) <= _REPEATED_LENGTH_MAX
     is_protecting = is_short and needs_protection(operands[1:], scope)
-    if not (is_protecting or scope.unit.facts.has_for_each_row(operands, Role.EFFECT, scope.level)):
-        return Value(_chained(term.name, texts), BOOL)
+    has_effects = scope.unit.facts.has_for_each_row(operands, Role.EFFECT, scope.level)
+    whole = _chained(term.name, texts)
+    if not (is_protecting or has_effects):
+        return Value(whole, BOOL)
+    if len(texts) > _CHAIN_LENGTH_MAX and not scope.unit.facts.has(operands, Role.VOLATILE):
+        return Value(f"(CASE WHEN {whole} THEN 1 WHEN NOT {whole} THEN 0 END)", BOOL)
     constants = [text for one, text in zip(operands, texts, strict=True) if _is_given(one)]
     return Value(short_circuit(term.name, constants + texts), BOOL)
 

@@ -3,7 +3,9 @@
 Each transaction has its own two tables. No result depends on the order in which a plan finds their rows.
 """
 
-TABLES = """CREATE TABLE head (id int PRIMARY KEY, n bigint, word text COLLATE "C" DEFAULT 'a');
+TABLES = """CREATE TABLE head (id int PRIMARY KEY, n bigint, word text COLLATE "C" DEFAULT 'a',
+  twice int GENERATED ALWAYS AS (2 * id) STORED);
+CREATE SEQUENCE turn; SELECT nextval('turn');
 CREATE TABLE line (head int REFERENCES head ON DELETE {action}, n int);
 INSERT INTO head VALUES (1, 0), (2, 0); INSERT INTO line VALUES (1, -1), (2, 1);
 CREATE VIEW marks AS SELECT length(set_config('app.marks', current_setting('app.marks') || 'x', true)) AS n;
@@ -17,8 +19,17 @@ READERS = [
     "RETURN extract(epoch FROM since)",
     "SELECT 1 / (2 - step) INTO k FROM generate_series(1, 3) step LIMIT 2; RETURN k",
     "RETURN extract(day FROM CAST('2/3/30' AS date)); EXCEPTION WHEN OTHERS THEN RETURN 0",
+    "RETURN (SELECT count(relfilenode) * 0 FROM pg_class); EXCEPTION WHEN OTHERS THEN RETURN 1",
+    "RETURN to_date('2030.1.2', 'YYYY-MM-DD') - '2030-01-01'; EXCEPTION WHEN OTHERS THEN RETURN 0",
+    "DECLARE t regclass = 'public.HEAD'; BEGIN RETURN length(t::text); END",
+    "DECLARE w head.word%TYPE = 'a'; BEGIN RETURN (w < 'B')::int; END",
+    "DECLARE r record; BEGIN SELECT max(1::numeric(3, 1)) AS m INTO r; r.m := 0.25; RETURN 100 * r.m; END",
+    'DECLARE r record; BEGIN SELECT 1 AS "A", 2 AS a INTO r; RETURN r.a; END',
+    "DECLARE r head; BEGIN SELECT 1, given INTO r; EXCEPTION WHEN data_exception THEN RETURN r.id; END",
+    "RETURN substr(since::name, 12, 2)",
 ]
 VOLATILE = [
+    "INSERT INTO line VALUES (NULL, nextval('turn')); RETURN length(set_config('app.marks', 'z', true))",
     "RETURN (SELECT n FROM marks)",
     "RAISE check_violation",
     "EXECUTE 'SELECT count(*) FROM head' INTO k; RETURN k",
@@ -45,6 +56,10 @@ STATEMENTS = [
     "INSERT INTO head SELECT id, f() FROM generate_series(3, 4) id",
     "INSERT INTO head VALUES (3), (4) RETURNING f(word)",
     "INSERT INTO head VALUES (1), (3), (2) ON CONFLICT (id) DO UPDATE SET n = f()",
+    "INSERT INTO head VALUES (1) ON CONFLICT (id) DO UPDATE SET n = excluded.twice",
+    "INSERT INTO head (n, id) VALUES (currval('turn'), nextval('turn') + 1) RETURNING n",
+    "SELECT currval('turn'), current_setting('app.marks'), f()",
+    "DO 'DECLARE m int; BEGIN FOR m IN SELECT f() FROM generate_series(1, 12) LOOP EXIT; END LOOP; END'",
     "UPDATE head SET n = f(word)",
     "DELETE FROM head RETURNING f(word)",
 ]

@@ -135,7 +135,9 @@ def trigger(scope, table, *, has_keys):
     sides = [side for side, lacking in (("old", "INSERT"), ("new", "DELETE")) if lacking not in events]
     rows = scope.seeing(columns_of(table, "old") + columns_of(table, "new"))
     head = f"TRIGGER {name} {'BEFORE' if kind == 'before' else 'AFTER'} {' OR '.join(events)} ON {table.name}"
-    ending = "INSERT INTO log VALUES (old.id, (new).id, TG_NAME || TG_OP); RETURN coalesce(new, old)"
+    ending = (
+        "INSERT INTO log VALUES (old.id, (new).id, TG_NAME || TG_OP || pg_trigger_depth()); RETURN coalesce(new, old)"
+    )
     effect = _logged
     fields = []
     if kind == "before" or has_keys:

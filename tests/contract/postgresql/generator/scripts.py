@@ -5,7 +5,17 @@ from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
-from tests.contract.postgresql.generator import calls, changes, definitions, effects, forms, queries, routines, spelling
+from tests.contract.postgresql.generator import (
+    calls,
+    changes,
+    definitions,
+    effects,
+    forms,
+    names,
+    queries,
+    routines,
+    spelling,
+)
 from tests.contract.postgresql.generator.fragments import ORDERED, listed, some_of, sql, words
 from tests.contract.postgresql.generator.scopes import Dice, Relation, Scope
 from tests.contract.postgresql.generator.vocabulary import EXTENSIONS, TYPES
@@ -218,6 +228,11 @@ def _call(scope):
     return [Transaction([definition, statement, Step(calls.STATE, Role.CHECK)], "ROLLBACK")]
 
 
+def _names(scope):
+    form = scope.dice.choice([names.with_similar_names, names.after_a_change])
+    return [Transaction([Step(names.TABLES, Role.TEXT), Step(form(scope.dice), Role.TEXT)], "ROLLBACK")]
+
+
 def _block(scope):
     return [Transaction([Step(routines.do_block(scope), Role.TEXT), *_contents(scope), _LOG], "ROLLBACK")]
 
@@ -272,6 +287,7 @@ TOPICS = {
     "analyses": Topic(_analysis, key_share=0.3, index_count=0),
     "functions": Topic(_function, index_count=0),
     "calls": Topic(_call, query_depth=0, index_count=0, refused_share_max=0.3),
+    "names": Topic(_names, query_depth=0, index_count=0, refused_share_max=0.2),
     "blocks": Topic(_block, index_count=0),
     "triggers": Topic(_triggered, index_count=0, trigger_count=3),
     "triggered-cascades": Topic(_triggered, key_share=1, index_count=0, trigger_count=2),

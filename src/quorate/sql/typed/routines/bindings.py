@@ -50,6 +50,11 @@ def late_mark(number: int) -> str:
     return f"{MARK}+{number}{MARK}"
 
 
+def _spelled(name: str, variable: Cell) -> str:
+    """Return a folded name with the case of its declaration. `$1` is a second name for an argument."""
+    return variable.column.name if folded(variable.column.name) == name else name
+
+
 def bind(
     fragment: Fragment, variables: Variables, tables: Mapping[str, TransitionTable], *, prefers_columns: bool
 ) -> tuple[Bindings, list[Any]]:
@@ -61,7 +66,7 @@ def bind(
     for name, used in fragment.names.items():
         variable = variables.get(name)
         if isinstance(variable, Cell):
-            singles.append((name, variable.column))
+            singles.append((_spelled(name, variable), variable.column))
             values.append(variable.value)
         elif variable is not None:
             cells = [cell for field, cell in variable.cells.items() if None in used or field in used]
@@ -108,9 +113,9 @@ def _from_json(column: TypedColumn, sql: str) -> Value:
 def refuse_ambiguous(bindings: Bindings, tree: object, scope: Scope) -> None:
     """Raise an error if the compiler has taken the name of a variable for a column."""
     names = {("", name) for name, _ in bindings.singles}
-    names.update((row.name, folded(one.name)) for row in bindings.rows for one in row.columns)
+    names.update((row.name, one.name) for row in bindings.rows for one in row.columns)
     for node in () if bindings.prefers_columns else walk(tree):
-        if isinstance(node, nodes.Reference) and (folded(node.table), folded(node.column)) in names:
+        if isinstance(node, nodes.Reference) and (folded(node.table), node.column) in names:
             mark = scope.unit.facts.mark(node)
             if mark.role is Role.COLUMN and mark.level > scope.level:
                 text = f'column reference "{node.column}" is ambiguous; it may be a variable or a column'

@@ -82,9 +82,9 @@ class _Trial:
         for part in parts_of(program_of(function)):
             match part:
                 case program.Declaration(name, kind):
-                    variables[name] = new_variable(kind, self._schema.catalog, variables)
+                    variables[folded(name)] = new_variable(kind, self._schema.catalog, variables)
                 case program.ForLoop([place], program.Numbers()):
-                    variables[place.name] = Cell.of(INT4, None)
+                    variables[folded(place.name)] = Cell.of(INT4, None)
                 case program.Utility(text) if function.is_for_triggers and Reader(text).word in DEFINING_VERBS:
                     raise unsupported(f"{Reader(text).word.upper()} in a trigger")
                 case Fragment() if chosen_variable(part.term, variables) is None:

@@ -131,11 +131,8 @@ def is_due(services: Services, event: TriggerEvent) -> bool:
 def fire(services: Services, event: TriggerEvent, tables: Mapping[str, TransitionTable] | None = None) -> Values | None:
     """Call the function, and return its row."""
     function = function_of(event.trigger, services.catalog().routines)
-    services.state.trigger_depth += 1
-    try:
+    with services.in_trigger():
         result = Interpreter(services, function, trigger_variables(event), tables).run()
-    finally:
-        services.state.trigger_depth -= 1
     if isinstance(result, Cell) and result.value is not None:
         raise sql_error("42804", "a trigger function must return a row or NULL")
     if not isinstance(result, RowVariable) or result.is_null or not event.trigger.is_for_rows:

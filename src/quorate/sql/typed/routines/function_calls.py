@@ -30,7 +30,7 @@ from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.tree_search import children_of, named_tables, walk
 from quorate.sql.typed.volatility import volatility_of_view
 from quorate.sqlcore import folded
-from quorate.sqlvalues import INT4, TEXT, SqlType, sql_error
+from quorate.sqlvalues import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
 
 _ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole column of a plain SELECT"
 _VOID: Final = TypedColumn("", TEXT, announced=SqlType("void"))
@@ -114,6 +114,10 @@ def _result_calls(tree: object) -> Iterator[nodes.FunctionCall]:
                         yield term
 
 
+def _is_passed_as(given: SqlType, wanted: SqlType) -> bool:
+    return is_convertible(given.name, wanted.name) or (given.name == "oid" and wanted.name in ALIAS_TYPES)
+
+
 class FunctionCalls:
     """Those of one statement, or without a tree those of an expression that a definition computes at once."""
 
@@ -176,7 +180,7 @@ class FunctionCalls:
             raise sql_error("0A000", "trigger functions can only be called as triggers")
         columns = [column_for(one, self._catalog) for one in function.arguments]
         omitted = function.arguments[len(given) :]
-        fits = all(is_convertible(one.type.name, own.type.name) for one, own in zip(given, columns, strict=False))
+        fits = all(_is_passed_as(one.type, own.type) for one, own in zip(given, columns, strict=False))
         if not fits or len(given) > len(columns) or not all(one.default for one in omitted):
             types = ", ".join(one.type.name for one in given)
             wanted = ", ".join(one.type.name for one in columns)
@@ -214,11 +218,19 @@ class FunctionCalls:
         # With EXECUTE, a stable function also runs early or late. It must not see what another one has written.
         called = [self._functions[folded(one.name)] for one in walk(self._tree) if self._writes(one)]
         is_mixed = len({one.volatility == "volatile" for one in called}) > 1
-        if has_effects or is_mixed or read_tables(tables, [], self._catalog):
+        if has_effects or is_mixed or self._sees_session(others, called) or read_tables(tables, [], self._catalog):
             raise unsupported("a function that writes beside a query or another effect", "use two statements")
         condition = self._early_condition(scope)
         calls = [self._early[key] for key in self._marks]
         return [EarlyCall(one.function, one.arguments + condition) for one in calls]
+
+    def _sees_session(self, others: list[object], writers: list[FunctionDefinition]) -> bool:
+        """Return whether some nodes read a sequence or a setting that the writing functions may change."""
+        names = {folded(one.name) for one in others if isinstance(one, nodes.FunctionCall) and not self._writes(one)}
+        for name in names & self._functions.keys():
+            names |= self._reach(self._functions[name]).calls
+        may_set = any("set_config" in one.calls or one.has_unknown_tables for one in map(self._reach, writers))
+        return "currval" in names or "lastval" in names or (may_set and "current_setting" in names)
 
     def _early_condition(self, scope: Scope) -> str:
         """Return WHERE for the arguments, if the statement may have no row that needs the calls."""

@@ -11,6 +11,7 @@ from quorate.sql.typed.calls import is_built_in
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.checks import check_function, check_trigger
 from quorate.sql.typed.routines.firing import condition_of
+from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
 from quorate.sql.typed.routines.trigger_definitions import remove_trigger, store_trigger
 from quorate.sql.typed.routines.variables import read_type, without_modifiers
@@ -19,7 +20,7 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.texts import noted
 from quorate.sql.typed.schema.views import refuse_dependent
-from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.syntax import require_spelling, unsupported
 from quorate.sqlcore import folded, messages, quoted
 from quorate.sqlvalues import sql_error
 
@@ -82,6 +83,9 @@ def _with_option(function: FunctionDefinition, parser: DefinitionParser) -> Func
 
 def _read_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition:
     function = FunctionDefinition(parser.table_name(), arguments=_arguments(editor, parser), zone=ZONE.get())
+    spellings = {folded(one.name): one.name for one in function.arguments}
+    for argument in function.arguments:
+        require_spelling(argument.name, spellings[folded(argument.name)])
     parser.expect("returns")
     if word := parser.take("setof", "table", "event_trigger"):
         raise unsupported(f"RETURNS {word.upper()}", "use a view, or return an array or jsonb")
@@ -125,6 +129,7 @@ def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool)
     else:
         editor.require_format_3("CREATE FUNCTION")
     if (old := editor.catalog.routines.functions.get(folded(function.name))) is not None:
+        require_spelling(function.name, old.name)
         if _remove(editor, old) != schema or _types(*old.arguments) != _types(*function.arguments):
             raise unsupported(f"a second function with the name {old.name}", "choose another name, or drop the first")
         if not replaces:
@@ -142,7 +147,10 @@ def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool)
 def _named_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition | None:
     parser.take("pg_temp .")
     editor.lock()
-    function = editor.catalog.routines.functions.get(folded(parser.table_name()))
+    name = parser.table_name()
+    function = editor.catalog.routines.functions.get(folded(name))
+    if function is not None and function.name != name:
+        function = None
     if parser.word != "(":
         return function
     if function is None:
@@ -187,6 +195,9 @@ def _renamed(editor: Editor, function: FunctionDefinition, name: str) -> Functio
     _require_own_name(name)
     if folded(name) in editor.catalog.routines.functions:
         raise sql_error("42723", f'function "{name}" already exists')
+    for user in editor.catalog.routines.functions.values():
+        if any(folded(function.name) in expression(one.default).calls for one in user.arguments if one.default):
+            raise unsupported(f"renaming a function in a default of {user.name}", "drop that first")
     for trigger in editor.catalog.routines.triggers:
         if folded(function.name) in condition_of(trigger).calls:
             raise unsupported(
@@ -208,14 +219,38 @@ def _broken_functions(editor: Editor) -> list[str]:
     return names
 
 
+def _visible_columns(editor: Editor) -> set[tuple[str, str, str]]:
+    """Return the function, the table and the column for each bare name after RETURN that fits one."""
+    found = set()
+    for function in editor.catalog.routines.functions.values():
+        if function.is_bound:
+            body = Fragment(function.body)
+            for table in filter(None, map(editor.catalog.relation, body.tables)):
+                found |= {(function.name, table.name, one) for one in table.columns if None in body.names.get(one, ())}
+    return found
+
+
 @contextmanager
-def keeping_bound_names(editor: Editor) -> Iterator[None]:
-    """Refuse to rename what a body after RETURN uses. In PostgreSQL it follows; here it would find a later namesake."""
+def keeping_bound_names(editor: Editor, words: list[str]) -> Iterator[None]:
+    """Keep a definition from changing what a body after RETURN means. PostgreSQL has looked up its names once."""
+    if words[0] not in ("alter", "drop"):
+        yield
+        return
     earlier = _broken_functions(editor)
+    functions = editor.catalog.routines.functions
+    columns = _visible_columns(editor)
     yield
-    for name in _broken_functions(editor):
-        if name not in earlier:
-            raise unsupported(f"renaming what the function {name} uses after RETURN", "drop that first")
+    while broken := [name for name in _broken_functions(editor) if name not in earlier]:
+        if "drop" not in words:
+            raise unsupported(f"changing what the function {broken[0]} uses after RETURN", "drop that first")
+        if "cascade" not in words:
+            raise refuse_dependent("this", f"the function {broken[0]}")
+        drop_functions(editor, DefinitionParser(f"{quoted(broken[0])} CASCADE"))
+    for name, _, column in sorted(_visible_columns(editor) - columns):
+        if folded(name) in functions:  # otherwise only the function has a new name
+            raise unsupported(
+                f'a new column "{column}", whose name {name} has after RETURN,', "drop that function first"
+            )
 
 
 def comment_on_function(editor: Editor, parser: DefinitionParser) -> None:

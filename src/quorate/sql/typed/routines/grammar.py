@@ -14,7 +14,7 @@ from quorate.sql.typed.routines.conditions import OPTIONS, UNCAUGHT, code_of
 from quorate.sql.typed.routines.fragments import TRIGGER_ARGUMENTS, Fragment, expression
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.program import Block, Instruction, Place
-from quorate.sql.typed.syntax import Reader, literal, unsupported
+from quorate.sql.typed.syntax import Reader, literal, require_spelling, unsupported
 from quorate.sqlcore import POSTGRESQL, folded, lex, quoted
 from quorate.sqlvalues import sql_error
 
@@ -93,7 +93,13 @@ class _BodyParser(Reader):
             names += ["new", "old"]
         # Whether each visible variable is a constant.
         self._is_constant = ChainMap(dict.fromkeys(names, False))
+        self._spellings = {folded(one.name): one.name for one in function.arguments}
         self._loop_depth = 0
+
+    def _new_name(self) -> str:
+        name = self.name()
+        require_spelling(name, self._spellings.setdefault(folded(name), name))
+        return name
 
     def _text_until(self, *phrases: str) -> str:
         """Read SQL up to a semicolon, or up to a phrase outside of parentheses."""
@@ -139,11 +145,12 @@ class _BodyParser(Reader):
         return block
 
     def _declaration(self) -> program.Declaration:
-        name = folded(self.name())
+        spelled = self._new_name()
+        name = folded(spelled)
         if name in self._is_constant.maps[0]:
             raise sql_error("42601", f'duplicate declaration of "{name}"')
         self._is_constant[name] = bool(self.take("constant"))
-        declaration = program.Declaration(name, self._text_until("not null", "default", ": =", "="))
+        declaration = program.Declaration(spelled, self._text_until("not null", "default", ": =", "="))
         if lacking := {"alias", "cursor", "refcursor", "collate"}.intersection(Reader(declaration.type).words):
             raise unsupported(f"{min(lacking).upper()} in a declaration")
         declaration.is_required = bool(self.take("not null"))
@@ -264,14 +271,15 @@ class _BodyParser(Reader):
         return program.ForLoop(places, source, self._loop_body())
 
     def _for_numbers(self) -> Instruction:
-        name = folded(self.name())
+        spelled = self._new_name()
+        name = folded(spelled)
         is_reversed = self.expect("in reverse", "in") == "in reverse"
         first = self._expression(". .")
         self.expect(". .")
         last = self._expression("by", "loop")
         step = self._expression("loop") if self.take("by") else expression("1")
         with self._scope([name]):
-            return program.ForLoop([Place(name)], program.Numbers(first, last, step, is_reversed), self._loop_body())
+            return program.ForLoop([Place(spelled)], program.Numbers(first, last, step, is_reversed), self._loop_body())
 
     def _foreach(self) -> Instruction:
         place = self._place()

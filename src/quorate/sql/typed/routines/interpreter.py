@@ -31,7 +31,9 @@ from quorate.sql.typed.routines.variables import (
     in_collation,
     new_variable,
 )
+from quorate.sql.typed.routines.visibility import check_loop
 from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded
 from quorate.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
 
 _ELEMENTS: Final = Fragment("SELECT unnest($1)")
@@ -53,7 +55,9 @@ class Interpreter:
         self._function = function
         self._found = Cell.of(BOOL, 0)
         self._row_count = Cell.of(INT8, 0)
-        self._variables = ChainMap({"found": self._found, program.ROW_COUNT: self._row_count, **variables})
+        self._variables = ChainMap({program.ROW_COUNT: self._row_count, **variables})
+        if function.language == "plpgsql":
+            self._variables["found"] = self._found
         self._tables = tables or {}
         # The errors whose handlers are running.
         self._handled: list[Exception] = []
@@ -138,7 +142,7 @@ class Interpreter:
         return value
 
     def _store(self, place: program.Place, value: Cell | RowVariable) -> None:
-        target = self._variables[place.name]
+        target = self._variables[folded(place.name)]
         if place.field:
             if isinstance(target, Cell):
                 raise sql_error("42601", f'"{place.name}" is not a row')
@@ -169,7 +173,7 @@ class Interpreter:
         target.is_null = value.is_null
 
     def _store_into(self, places: list[program.Place], columns: list[TypedColumn], values: Sequence[Any]) -> None:
-        if not places[0].field and isinstance(self._variables[places[0].name], RowVariable):
+        if not places[0].field and isinstance(self._variables[folded(places[0].name)], RowVariable):
             self._store(places[0], RowVariable.of(columns, values))
             return
         given = map(Cell, columns, values)
@@ -192,9 +196,9 @@ class Interpreter:
                 value = None if one.value is None else self._value(one.value)
                 variable = new_variable(one.type, self._services.catalog(), self._variables)
                 if isinstance(variable, Cell):
-                    variable.column = in_collation(variable.column, self._collation)
+                    variable.column = in_collation(variable.column, self._collation)._replace(name=one.name)
                     variable.is_required = one.is_required
-                self._variables[one.name] = variable
+                self._variables[folded(one.name)] = variable
                 if value is not None:
                     self._store(program.Place(one.name), value)
             return self._with_handlers(block) if block.handlers else self._body(block.body)
@@ -267,11 +271,14 @@ class Interpreter:
         own: dict[str, Cell | RowVariable] = {}
         rows: Iterator[Sequence[Any]]
         if isinstance(loop.source, program.Numbers):
-            own[loop.places[0].name] = Cell.of(INT4, None)
+            name = loop.places[0].name
+            own[folded(name)] = Cell(TypedColumn(name, INT4))
             columns = [TypedColumn("", INT4)]
             rows = zip(self._numbers(loop.source))
         else:
             result = self._result_of(loop.source)
+            if isinstance(loop.source, Fragment) and len(result.rows) > 1:
+                check_loop(loop.source, loop.body, self._services.catalog())
             columns = result.columns
             rows = iter(result.rows)
             if not result.rows and not isinstance(loop.source, program.Elements):

@@ -13,6 +13,7 @@ import apsw
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import effects_of, updated_columns
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
+from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.errors import violation
@@ -64,7 +65,7 @@ def checks_of(name: str, updated: frozenset[str], catalog: Catalog) -> list[RowC
             local = _local_text(ZONE.get(), table, one)
             is_skipped = bool(updated) and updated.isdisjoint(map(folded, one.columns))
             if local != one.stored or (is_skipped and not one.is_valid):
-                query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({_given_row(table)})"
+                query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({given_row(table)})"
                 checks.append(RowCheck(table.name, one.name, query, depends_on_zone=local != one.stored))
     return checks
 
@@ -74,7 +75,7 @@ def _local_text(zone: str, table: TableDefinition, check: ConstraintDefinition) 
     """Return a check for the zone of the session. If no zone matters, that is its stored text."""
 
     def compiled() -> str:
-        with with_literals_in(zone_of_literals(check.stored)):
+        with with_literals_in(zone_of_literals(check.stored)), with_own_functions(foreign_calls(check.stored)):
             return condition_sql(check.check, relation_of(table))
 
     try:
@@ -85,7 +86,8 @@ def _local_text(zone: str, table: TableDefinition, check: ConstraintDefinition) 
         return check.stored if compiled() == local else local
 
 
-def _given_row(table: TableDefinition) -> str:
+def given_row(table: TableDefinition) -> str:
+    """Return a query that takes a row, and computes its generated columns."""
     given = []
     complete = []
     for column in table.columns:

@@ -85,6 +85,15 @@ class Services:
             self.state.call_depth -= 1
 
     @contextmanager
+    def in_trigger(self) -> Iterator[None]:
+        """Count a trigger for `pg_trigger_depth`. In PostgreSQL, the action of a foreign key is one too."""
+        self.state.trigger_depth += 1
+        try:
+            yield
+        finally:
+            self.state.trigger_depth -= 1
+
+    @contextmanager
     def as_statement(self) -> Iterator[None]:
         """Give the statements inside one time limit and one timestamp. Each checks the schema by itself."""
         expected = self.space.expected_schema

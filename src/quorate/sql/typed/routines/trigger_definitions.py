@@ -74,6 +74,8 @@ def _read_trigger(parser: DefinitionParser, *, is_constraint: bool) -> TriggerDe
     def read_argument() -> str:
         if parser.is_string:
             return parser.string()
+        if parser.word.isdigit():
+            return str(parser.integer())
         return parser.name() if parser.is_name else parser.next()
 
     trigger = _read_events(parser)

@@ -24,7 +24,7 @@ from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
 from quorate.sql.typed.routines.firing import EventKind, TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
 from quorate.sql.typed.routines.model import TriggerDefinition
-from quorate.sql.typed.routines.row_checks import checks_of
+from quorate.sql.typed.routines.row_checks import checks_of, given_row
 from quorate.sql.typed.routines.row_writes import (
     RowSteps,
     WrittenRow,
@@ -36,7 +36,7 @@ from quorate.sql.typed.routines.row_writes import (
 )
 from quorate.sql.typed.routines.site import Services
 from quorate.sql.typed.routines.variables import TransitionTable
-from quorate.sql.typed.routines.write_plans import ROWID, WritePlan
+from quorate.sql.typed.routines.write_plans import NEXT_ID, ROWID, WritePlan
 from quorate.sql.typed.row_notes import affected_twice
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.identities import rowid_column
@@ -159,7 +159,8 @@ class TriggerQueue:
             self._refuse_rows(link, link.has_child, old)
             return
         if action != "no action":
-            _TableWrite(self, self._action_plan(link, action, is_deleted=new is None), old + (new or ())).run()
+            with self.services.in_trigger():
+                _TableWrite(self, self._action_plan(link, action, is_deleted=new is None), old + (new or ())).run()
         # PostgreSQL would leave an orphan if a trigger skips the action. The nodes accept no such commit.
         self._check(link, old)
 
@@ -355,13 +356,14 @@ class _TableWrite:
         if self._plan.verb != "insert" or (key := rowid_column(self._definition)) is None:
             return rows
         place = self._names.index(folded(key.name))
-        lacking = {at: one.new for at, one in enumerate(rows) if one.new and one.new[place] is None}
+        lacking = {at: one.new for at, one in enumerate(rows) if one.new and one.new[place] == NEXT_ID}
+        ids: Sequence[int | None] = [None] * len(lacking)
         if lacking and (
             self._plan.conflict_source or self._plan.checks or self._of_kind("insert", "before", is_for_rows=True)
         ):
             ids = reserve_ids(self._services, self._table.name, len(lacking))
-            for (at, new), number in zip(lacking.items(), ids, strict=True):
-                rows[at] = rows[at]._replace(new=(*new[:place], number, *new[place + 1 :]))
+        for (at, new), number in zip(lacking.items(), ids, strict=True):
+            rows[at] = rows[at]._replace(new=(*new[:place], number, *new[place + 1 :]))
         return rows
 
     def _run_batch(self, rows: list[_Row]) -> None:
@@ -379,7 +381,8 @@ class _TableWrite:
     def _after_triggers(self, row: _Row) -> _Row | None:
         """Return a row as its BEFORE triggers leave it; None if one of them skips it."""
         self._require_unchanged(row)
-        for trigger in self._of_kind(row.verb, "before", is_for_rows=True):
+        triggers = self._of_kind(row.verb, "before", is_for_rows=True)
+        for trigger in triggers:
             new = row.new and tuple(None if at in self._generated else one for at, one in enumerate(row.new))
             event = TriggerEvent(trigger, self._table, row.verb, row.old, new)
             if not is_due(self._services, event):
@@ -387,10 +390,11 @@ class _TableWrite:
             if (result := fire(self._services, event)) is None:
                 return None
             if row.new is not None:
-                self._require_identities(result)
                 row = row._replace(new=result)
         self._require_unchanged(row)
         if row.new is not None:
+            if triggers:
+                self._require_identities(row.new)
             for check in self._plan.checks:
                 check.require(self._services.space.engine, row.new)
         return row
@@ -463,7 +467,10 @@ class _TableWrite:
         assert proposed.new is not None, "it was to be inserted"
         if rowid in self._written:
             raise affected_twice()
-        found = self._run_piece(self._plan.conflict_source, (*proposed.new, rowid))
+        new = proposed.new
+        if self._generated:
+            (new,) = self._services.space.engine.execute(given_row(self._definition), new)
+        found = self._run_piece(self._plan.conflict_source, (*new, rowid))
         self._run_batch([self._found_row("update", one) for one in found])
 
     def _run_piece(self, query: str, values: Values) -> CollectedRows:

@@ -18,7 +18,7 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sqlcore import folded
-from quorate.sqlvalues import TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
+from quorate.sqlvalues import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
 
 
 @dataclass(slots=True)
@@ -150,7 +150,13 @@ def read_type(parser: DefinitionParser, catalog: Catalog) -> ColumnDefinition:
     """Read a type, or `table.column%TYPE`."""
     parser.take("public .", '"public" .')
     if parser.peek() != "." or parser.peek(3) != "%":
-        return parser.with_type(ColumnDefinition(""))
+        parser.take("pg_catalog .")
+        word = parser.word
+        declared = parser.with_type(ColumnDefinition(""))
+        if word in ("oid", "regconfig", *ALIAS_TYPES):  # a column would have text in their place
+            kind = SqlType(word)
+            return ColumnDefinition("", kind.array if declared.type.is_array else kind)
+        return declared
     table = _table(parser.name(), catalog)
     parser.expect(".")
     if (column := table.column(name := parser.name())) is None:
@@ -174,6 +180,8 @@ def without_modifiers(declared: ColumnDefinition) -> ColumnDefinition:
 
 def column_for(declared: ColumnDefinition, catalog: Catalog) -> TypedColumn:
     """Return what the compiler knows about a declared type."""
+    if declared.type.element.name == "regconfig":
+        return TypedColumn(declared.name, TEXT.array if declared.type.is_array else TEXT)
     if not declared.enum:
         return TypedColumn(declared.name, declared.type, is_varchar=without_modifiers(declared).is_varchar)
     if declared.enum == "record" or declared.enum.startswith("any") or catalog.describe(declared.enum):

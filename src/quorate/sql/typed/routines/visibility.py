@@ -10,10 +10,12 @@ from typing import NamedTuple
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.effects import read_tables, written_tables
-from quorate.sql.typed.routines.fragments import expression
+from quorate.sql.typed.facts import Role
+from quorate.sql.typed.routines import program
+from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
-from quorate.sql.typed.routines.reach import reach_of
+from quorate.sql.typed.routines.reach import parts_of, reach_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
@@ -30,21 +32,31 @@ class _TableUses(NamedTuple):
 
 
 def _uses_of(names: Iterable[str], catalog: Catalog) -> _TableUses:
+    return _uses_in(_bodies(names, catalog), catalog)
+
+
+def _bodies(names: Iterable[str], catalog: Catalog) -> list[program.Block]:
+    functions = catalog.routines.functions
+    return [program_of(functions[name]) for name in names if name in functions]  # a trigger may call a built-in one
+
+
+def _uses_in(blocks: list[program.Block], catalog: Catalog) -> _TableUses:
     routines = catalog.routines
     read: set[str] = set()
     written: set[str] = set()
-    found = list(names)
-    for name in found:
-        if name not in routines.functions:  # a built-in trigger function
-            continue
-        reach = reach_of(program_of(routines.functions[name]), routines)
+    fired: set[str] = set()
+    found = list(blocks)
+    for block in found:
+        reach = reach_of(block, routines)
         if reach.has_unknown_tables:
             return _TableUses(set(catalog.by_name), set(catalog.by_name))
         read |= read_tables(reach.tables, [], catalog)
         for change in reach.changes:
             for table, verb in written_tables(change, catalog):
                 written.add(table)
-                found.extend({one.function for one in routines.fired_by(table, verb)}.difference(found))
+                names = {one.function for one in routines.fired_by(table, verb)}
+                found.extend(_bodies(names - fired, catalog))
+                fired |= names
     return _TableUses(read | written, written)
 
 
@@ -106,3 +118,20 @@ def check_stable_triggers(change: nodes.Change, triggers: list[TriggerDefinition
             if shared := _uses_of([name], catalog).touched & changed:
                 what = f'a trigger with the stable function {name}(), which reads "{min(shared)}" while that changes,'
                 raise unsupported(what, "declare it VOLATILE")
+
+
+def check_loop(query: Fragment, body: list[program.Instruction], catalog: Catalog) -> None:
+    """Raise an error if it matters that all rows of FOR are computed before its first pass, and not in batches."""
+    if isinstance(query.tree, nodes.Change):
+        return
+    routines = catalog.routines
+    stored = query.calls & routines.functions.keys()
+    own = _uses_of((name for name in stored if routines.functions[name].volatility == "volatile"), catalog)
+    has_effects = own.written or Role.EFFECT in reach_of(query, routines).volatility
+    if has_effects and any(isinstance(one, program.Jump) and one.kind != "continue" for one in parts_of(body)):
+        raise unsupported("EXIT or RETURN in a loop whose query has effects", "call that function in the loop")
+    if own.touched:
+        passes = _uses_in([program.Block([], body)], catalog)
+        if shared := own.touched & passes.written or own.written & passes.touched:
+            what = f'a function in the query of FOR that uses "{min(shared)}" while the loop does too,'
+            raise unsupported(what, "declare it STABLE, or call it in the loop")

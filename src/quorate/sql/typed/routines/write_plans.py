@@ -24,15 +24,18 @@ from quorate.sql.typed.routines.variables import value_of
 from quorate.sql.typed.routines.visibility import check_stable_triggers
 from quorate.sql.typed.row_notes import NOTE_MATCH
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.scopes import UNLIMITED, Scope
 from quorate.sql.typed.sources import stored_table
-from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import named_tables
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
 ROWID = "_rowid_"
+NEXT_ID = "next id"
+"""What a new row has in place of an id that is to be generated. A NULL was given by the statement."""
 
 
 class WritePlan(NamedTuple):
@@ -91,7 +94,9 @@ def plan_write(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iter
     plan = WritePlan(table, change.verb, "", returning=returning, alias=alias, checks=checks)
     target = f"{name} AS {quoted(alias)}"
     if change.verb == "insert":
-        plan = plan._replace(source=prefix + _whole_new_rows(change, table, outer), width=len(table.columns))
+        plan = plan._replace(
+            source=prefix + _whole_new_rows(change, _with_open_ids(table, catalog), outer), width=len(table.columns)
+        )
         plan = plan._replace(reads_tables=len(outer.unit.tables) > seen_count)
         if change.conflicts:
             early_count = len(scope.unit.tables)
@@ -145,6 +150,17 @@ def _returning(change: nodes.Change, table: Relation, scope: Scope, marks: Itera
     second = Scope(scope.unit, scope.outer, [_row_source(scope.sources[0].name, table, marks)])
     second.namespaces += [one.with_values(carry) for one in scope.namespaces[1:]]
     return "SELECT " + ", ".join(one.sql for one in compile_items(change.returning, second)), carried
+
+
+def _with_open_ids(table: Relation, catalog: Catalog) -> Relation:
+    """Return a table whose ids have the default NEXT_ID. They take NULL if a trigger may still replace that."""
+    definition = catalog.describe(table.name)
+    columns = dict(table.columns)
+    if definition and (key := rowid_column(definition)):
+        columns[folded(key.name)] = columns[folded(key.name)]._replace(default=literal(NEXT_ID))
+    if any(one.timing == "before" and one.is_for_rows for one in catalog.routines.fired_by(table.name, "insert")):
+        columns = {name: one._replace(identity="") for name, one in columns.items()}
+    return table._replace(columns=columns)
 
 
 def _whole_new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:

@@ -384,7 +384,7 @@ class Alteration:
             if old == new or folded(old) != folded(new):
                 self._require_free(new)
             rename_column(editor, self._name, column_in(table, old).name, new)
-        rename_in_sources(editor, users, old, new)
+        rename_in_sources(editor, users, table, old, new)
         if what == "to":
             rename_owner(editor, (old,), (new,))
             follow_ids(editor, table, editor.find(new, "table", "virtual"))

@@ -1,7 +1,6 @@
 """Runs CREATE, ALTER, DROP, TRUNCATE, REFRESH, COMMENT and SET CONSTRAINTS for a typed connection."""
 
 import sqlite3
-from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
@@ -20,6 +19,7 @@ from quorate.sql.typed.schema.materialized_views import (
     find_materialized,
     refresh,
 )
+from quorate.sql.typed.schema.namesakes import refuse_namesakes
 from quorate.sql.typed.schema.resolution import column_in, with_column
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
@@ -37,7 +37,7 @@ _OF_ROUTINES: Final = {
 }
 
 
-def run_definition(site: DefinitionSite, text: str) -> None:
+def run_definition(site: DefinitionSite, text: str, *, heeds_case: bool) -> None:
     """Run one statement. After an error, the caller rolls back to its savepoint."""
     parser = DefinitionParser(text)
     if parser.has("create virtual table"):
@@ -49,7 +49,8 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     runners = {**_OF_ROUTINES, **runners}
     editor = Editor(site, text)
     verb = parser.expect(*runners)
-    with function_definitions.keeping_bound_names(editor) if "rename" in parser.words else nullcontext():
+    refuse_namesakes(editor, text, heeds_case=heeds_case)
+    with function_definitions.keeping_bound_names(editor, parser.words):
         runners[verb](editor, parser)
     parser.expect_end()
     if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger

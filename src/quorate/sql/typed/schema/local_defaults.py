@@ -4,6 +4,7 @@ from functools import lru_cache
 
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import ZONE, with_literals_in
+from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
@@ -28,5 +29,5 @@ def _default_in(zone: str, column: ColumnDefinition) -> str:
     if not zone and not any(word.startswith("pg_zone_") for word in Tokens(stored).words):
         return stored
     enums = Relation("", {}, enum_types={column.enum: column.labels})
-    with with_literals_in(zone_of_literals(stored)):
+    with with_literals_in(zone_of_literals(stored)), with_own_functions(foreign_calls(stored)):
         return f"({compile_expression(column.default, enums, target=typed_column(column)).sql})"

@@ -17,7 +17,9 @@ from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import alter_ids, ids_name, rowid_column, sequence_of
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
-from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_words_replaced
+from quorate.sql.typed.schema.stored import read_view
+from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_note, with_words_replaced
+from quorate.sql.typed.schema.views import recompile
 from quorate.sql.typed.sequences import (
     DEFINITION,
     TABLE,
@@ -27,7 +29,7 @@ from quorate.sql.typed.sequences import (
     define_sequence,
     key_of_sequence,
 )
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sql.typed.syntax import Reader, literal, unsupported
 from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
 
@@ -123,6 +125,7 @@ def run_sequence_definition(
         owner = before.get(change.old_name) or None
         if change.old_name and change.name not in ("", change.old_name):
             _rename_in_defaults(editor, change.old_name, change.name)
+            _rename_in_queries(editor, change.old_name, change.name)
         if change.owned_by is not None:
             owner = _new_owner(editor, change.name, change.owned_by)
         if change.old_name != change.name and change.old_name in before:
@@ -204,6 +207,21 @@ def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
         table = editor.find(user.name)
         default = with_words_replaced(column.default, nextval_places(column.default, old), literal(quoted(new)))
         editor.rewrite_table(with_column(table, with_compiled_values(editor, table, replace(column, default=default))))
+
+
+def _rename_in_queries(editor: Editor, old: str, new: str) -> None:
+    """Do the same for views, and for the parts of functions that PostgreSQL reads when they are defined."""
+    for function in editor.catalog.routines.functions.values():
+        texts = [one.default for one in function.arguments]
+        if function.is_bound:
+            texts.append(function.body)
+        if any(nextval_places(one, old) for one in texts):
+            raise unsupported(f"renaming a sequence that the function {function.name} uses", "drop that first")
+    for entry in editor.catalog.mentioning("pg_nextval", "view"):
+        view = read_view(entry.sql)
+        if places := nextval_places(view.query, old):
+            changed = replace(view, query=with_words_replaced(view.query, places, literal(quoted(new))))
+            recompile(editor, [entry._replace(sql=with_note(entry.sql, entry.name, changed))])
 
 
 def drop_owned(editor: Editor, *names: str) -> None:

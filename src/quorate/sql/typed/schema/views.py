@@ -2,8 +2,8 @@
 
 import contextlib
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping
-from itertools import combinations, islice, zip_longest
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain, combinations, islice, zip_longest
 from typing import Final
 
 import apsw
@@ -21,6 +21,8 @@ from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import unstorable_call
+from quorate.sql.typed.routines.variables import as_announced
+from quorate.sql.typed.schema.column_lists import with_column_lists
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
@@ -28,7 +30,7 @@ from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.indexes import drop_index
 from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import QUERY_PREFIX, mentioned, noted, renamed, with_note
+from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.scopes import Unit
 from quorate.sql.typed.stored_views import EarlierTables, refuse_captured_names, zone_of_literals
 from quorate.sql.typed.syntax import literal, unsupported
@@ -70,9 +72,13 @@ def _learning(schema: TypedSchema, editor: Editor, compile_once: Callable[[], Co
             schema.learn(editor.engine, missing.args[0])
 
 
-def compiled_query(editor: Editor, query: str, names: tuple[str, ...]) -> tuple[str, tuple[ColumnDefinition, ...]]:
+def compiled_query(
+    editor: Editor, query: str, names: tuple[str, ...], *, is_view: bool = False
+) -> tuple[str, tuple[ColumnDefinition, ...]]:
     """Return a query for SQLite, and its columns. The first ones get the given names."""
     compiled = _compiled(editor, query)
+    if not is_view:  # a table would round its later rows to a scale that only these have
+        compiled = compiled._replace(columns=list(map(as_announced, compiled.columns)))
     if len(names) > len(compiled.columns):
         raise sql_error("42601", "there are more column names than columns")
     names += tuple(one.name for one in compiled.columns[len(names) :])
@@ -99,7 +105,7 @@ def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
 
 
 def _view_text(editor: Editor, view: TableDefinition) -> str:
-    text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns))
+    text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns), is_view=True)
     if has_nested_using(view.query):
         text = f"{NESTED_JOINS} {text}"
     return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
@@ -117,6 +123,13 @@ def add_view(editor: Editor, view: TableDefinition) -> None:
     editor.query(f"SELECT * FROM {quoted(view.name)} LIMIT 0")
 
 
+def _with_comments(definition: str, old: TableDefinition) -> str:
+    view = read_view(definition)
+    comments = {one.name: one.comment for one in old.columns}
+    columns = tuple(replace(one, comment=comments.get(one.name, "")) for one in view.columns)
+    return with_note(definition, view.name, replace(view, columns=columns, comment=old.comment))
+
+
 def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_temporary: bool) -> None:
     """Run CREATE VIEW."""
     may_exist, name = parser.take("if not exists"), parser.table_name()
@@ -132,13 +145,14 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
     if replaces and folded(name) in editor.catalog.by_name:
         old = editor.find(name, "view")
         before, after = (
-            [(one.name, one.type) for one in view.columns] for view in (old, read_view(f"CREATE VIEW {text}"))
+            [(one.name, TEXT if one.type.name == TEXT.name else one.type) for one in view.columns]
+            for view in (old, read_view(f"CREATE VIEW {text}"))
         )
         if old.is_typed and after[: len(before)] != before:
             raise sql_error(
                 "42P16", f'the columns of the view "{name}" cannot be dropped, renamed or given other types'
             )
-        editor.rewrite(old.name, f"CREATE VIEW {text}")
+        editor.rewrite(old.name, _with_comments(f"CREATE VIEW {text}", old))
         follow_whole_rows(editor, old.name)
         refuse_unpopulated_in_triggers(editor)
     else:
@@ -242,6 +256,18 @@ def drop_users(editor: Editor, table: str, column: str = "", *, cascades: bool) 
                 _drop_view(editor, entry.name, cascades=True)
             else:
                 editor.run(f"DROP TRIGGER IF EXISTS {quoted(entry.name)}")
+    if column:
+        _drop_from_column_lists(editor, table, column)
+
+
+def _drop_from_column_lists(editor: Editor, table: str, column: str) -> None:
+    place = [folded(one.name) for one in editor.find(table).columns].index(folded(column))
+    for entry in editor.catalog.mentioning(table, "view"):
+        is_note = entry.name.removeprefix(QUERY_PREFIX).startswith(INTERNAL)
+        if not is_note and (view := read_view(entry.sql)).is_typed:
+            query = with_column_lists(view.query, table, lambda names: names[:place] + names[place + 1 :])
+            if query != view.query:
+                editor.rewrite(entry.name, with_note(entry.sql, entry.name, replace(view, query=query)))
 
 
 def _described(entry: SchemaEntry) -> str:
@@ -353,33 +379,54 @@ def _read_names(definition: str) -> list[str]:
     return [tokens.name(place + 1) for place, word in enumerate(tokens.words) if word == "."]
 
 
-def rename_in_sources(editor: Editor, users: list[SchemaEntry], old: str, new: str) -> None:
-    """Follow SQLite, which has renamed a table or column in the compiled texts of some views and triggers.
-
-    Other tables may have a column of that name. So this tries the occurrences in a source, beginning with all of them.
-    """
+def rename_in_sources(editor: Editor, users: list[SchemaEntry], table: TableDefinition, old: str, new: str) -> None:
+    """Follow SQLite, which has renamed a table or its column in the compiled texts of some views and triggers."""
     names = {(one.kind, one.name) for one in users}
-    for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names and one not in users]:
-        if not (user := read_view(entry.sql)).is_typed or folded(old) not in mentioned(user.query):
+    for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names]:
+        user = read_view(entry.sql)
+        if not user.is_typed or (entry in users and folded(new) not in mentioned(user.query)):
             continue
-        count = [*map((tokens := Tokens(user.query, TYPED_SOURCE)).name, range(len(tokens)))].count(folded(old))
-        choices = (some for size in range(count, 0, -1) for some in combinations(range(count), size))
-        sources = (renamed(user.query, {folded(old): new}, some) for some in islice(choices, _ATTEMPT_COUNT_MAX))
-        if changed := _closest(editor, entry, (replace(user, query=one) for one in sources)):
+        sources = chain(_renamed_sources(user.query, old, new), _with_old_columns(editor, entry, table))
+        changed = _closest(editor, entry, (replace(user, query=one) for one in sources))
+        if changed and changed != user:
             editor.rewrite(entry.name, with_note(entry.sql, entry.name, changed), kind=entry.kind)
 
 
+def _renamed_sources(query: str, old: str, new: str) -> Iterator[str]:
+    """Other tables may have a column of that name. So this tries its occurrences, beginning with all of them."""
+    count = [*map((tokens := Tokens(query, TYPED_SOURCE)).name, range(len(tokens)))].count(folded(old))
+    choices = (some for size in range(count, -1, -1) for some in combinations(range(count), size))
+    for some in islice(choices, _ATTEMPT_COUNT_MAX):
+        yield renamed(query, {folded(old): new}, some)
+    # An alias or an item of WITH may have the new name already.
+    yield renamed(query, {folded(new): old, folded(old): new})
+
+
+def _with_old_columns(editor: Editor, view: SchemaEntry, table: TableDefinition) -> Iterator[str]:
+    """Yield a source in which FROM gives the columns their old names. One may be a key of JSON, or be in USING."""
+    known = EarlierTables(editor.catalog, view.sql).relation(folded(table.name))
+    if known is not None and not _may_use_row(view, table.name):  # a whole row of the table takes the new name
+        names = [one.name for one in table.columns[: len(known.columns)]]
+        yield with_column_lists(read_view(view.sql).query, table.name, lambda given: given + names[len(given) :])
+
+
 def _closest(editor: Editor, entry: SchemaEntry, choices: Iterable[TableDefinition]) -> TableDefinition | None:
-    """Return the first source that compiles, and whose columns differ least from those of a stored text."""
-    stored = _read_names(entry.sql)
-    by_distance: dict[int, TableDefinition] = {}
+    """Return the first source that compiles, and whose columns and constants differ least from a stored text."""
+    stored = _outline(entry.sql)
+    by_distance: dict[tuple[int, ...], TableDefinition] = {}
     for choice in choices:
-        with contextlib.suppress(sqlite3.ProgrammingError):
-            names = _read_names(_text_as_created(editor, entry, choice))
-            by_distance.setdefault(len([a for a, b in zip_longest(names, stored) if a != b]), choice)
-        if 0 in by_distance:
-            break
+        with contextlib.suppress(sqlite3.Error), with_literals_in(zone_of_literals(entry.sql)):
+            pairs = zip(_outline(_text_as_created(editor, entry, choice)), stored, strict=True)
+            distance = tuple(len([a for a, b in zip_longest(*pair) if a != b]) for pair in pairs)
+            if not any(distance):
+                return choice
+            by_distance.setdefault(distance, choice)
     return by_distance[min(by_distance)] if by_distance else None
+
+
+def _outline(text: str) -> tuple[list[str], list[str]]:
+    """Return the columns and the constants of a compiled text. Those include sort positions and keys of JSON."""
+    return _read_names(text), [word for word in Tokens(text).words if word.isdigit() or word.startswith("'")]
 
 
 def _text_as_created(editor: Editor, entry: SchemaEntry, user: TableDefinition) -> str:

@@ -39,8 +39,12 @@ def _relation_name(snapshot: CatalogSnapshot, oid: int) -> str | None:
 
 def _type_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
     reader = Reader(text)
-    reader.take("pg_catalog .", '"pg_catalog" .', "public .", '"public" .')
-    if reader.word in TYPE_NAMES and (reader.word not in PG_TYPES or reader.word in ("char", "time", "timestamp")):
+    schema = reader.take("pg_catalog .", '"pg_catalog" .', "public .", '"public" .')
+    if (
+        not schema
+        and reader.word in TYPE_NAMES
+        and (reader.word not in PG_TYPES or reader.word in ("char", "time", "timestamp"))
+    ):
         name = reader.type().element.name.replace("text", "varchar")
     else:
         name = reader.name()

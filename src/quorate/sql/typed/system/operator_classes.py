@@ -47,6 +47,11 @@ def _classes(snapshot: CatalogSnapshot) -> Iterator[Row]:
 
 
 @database_rows("pg_am")
-def _methods(_snapshot: CatalogSnapshot) -> Iterator[Row]:
+def _methods(snapshot: CatalogSnapshot) -> Iterator[Row]:
+    objects = snapshot.objects
+    # Unlike in PostgreSQL, an index can have this method without the extension.
+    used = (one.index.method for one in objects.by_oid.values() if one.index)
+    has_bloom = "bloom" in objects.catalog.extensions() or "bloom" in used
     for name, oid in METHODS.items():
-        yield {"oid": oid, "amname": name, "amtype": "t" if name == "heap" else "i"}
+        if name != "bloom" or has_bloom:
+            yield {"oid": oid, "amname": name, "amtype": "t" if name == "heap" else "i"}

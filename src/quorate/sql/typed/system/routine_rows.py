@@ -59,7 +59,7 @@ def _functions(snapshot: CatalogSnapshot) -> Iterator[Row]:
             "prorettype": _result_oid(snapshot, function),
             "proargtypes": dumped([snapshot.objects.numbers_of(one).oid for one in function.arguments]),
             "proargnames": dumped(names) if any(names) else None,
-            "prosrc": function.body,
+            "prosrc": "" if function.is_bound else function.body,
             "proargdefaults": json.dumps([defaults, defaults]) if defaults else None,
             "prosecdef": function.security == "definer",
             "proleakproof": function.is_leakproof,
@@ -78,7 +78,7 @@ def _routines(snapshot: CatalogSnapshot) -> Iterator[Row]:
             "data_type": result["data_type"],
             "type_udt_name": result["udt_name"],
             "routine_body": "SQL" if function.language == "sql" else "EXTERNAL",
-            "routine_definition": function.body,
+            "routine_definition": "" if function.is_bound else function.body,
             "external_language": function.language.upper(),
             "is_deterministic": "YES" if function.volatility == "immutable" else "NO",
         }
@@ -112,6 +112,14 @@ def _result_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
     return text
 
 
+@catalog_function("pg_get_function_sqlbody")
+def _bound_body(snapshot: CatalogSnapshot, oid: int) -> str | None:
+    function = snapshot.objects.functions.get(oid)
+    if function is None or not function.is_bound:
+        return None
+    return f"RETURN {function.body.removeprefix('SELECT ')}"
+
+
 @catalog_function("pg_get_functiondef")
 def _function_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
     if (function := snapshot.objects.functions.get(oid)) is None:
@@ -124,7 +132,7 @@ def _function_text(snapshot: CatalogSnapshot, oid: int) -> str | None:
         f" RETURNS {_result_text(snapshot, oid)}",
         f" LANGUAGE {function.language}",
         *(f" {one}" for one in option_lines(function)),
-        f"AS {tag}${function.body}{tag}$",
+        _bound_body(snapshot, oid) or f"AS {tag}${function.body}{tag}$",
     ]
     return "".join(f"{line}\n" for line in lines)
 

@@ -29,4 +29,6 @@ def modifiers_of(name: str, number: int) -> tuple[int, ...]:
         return size >> 16, (size & 0x7FF ^ 0x400) - 0x400
     if name in ("varchar", "bpchar"):
         return (size,) if size > 0 else ()
-    return (number & 0xFFFF,) if name.startswith(("time", "interval")) else ()
+    if name.startswith(("time", "interval")):
+        return (number & 0xFFFF,)
+    return () if name in ("bool", "int2", "int4", "int8", "float4", "float8") else (number,)

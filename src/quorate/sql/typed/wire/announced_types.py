@@ -24,9 +24,9 @@ _GENERIC: Final = ("element", "array")
 
 
 def common_varchar(values: Sequence[Value], result: SqlType) -> SqlType | None:
-    """Return varchar, or its array, for a result that has the type of some values which are all of that type."""
+    """Return varchar, or its array, for a result that has the type of some values if the first is of that type."""
     known = [one for one in values if one.type != UNKNOWN]
-    if result.element.name != TEXT.name or not known or not all(one.is_varchar for one in known):
+    if result.element.name != TEXT.name or not known or not known[0].is_varchar:
         return None
     return _VARCHAR.array if result.is_array else _VARCHAR
 
