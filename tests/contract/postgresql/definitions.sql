@@ -380,3 +380,10 @@ INSERT INTO c VALUES (9, 2, 3)
 DELETE FROM p WHERE id = 2
 SET CONSTRAINTS ALL IMMEDIATE
 COMMIT
+
+-- the bounds of a sequence follow its type
+CREATE SEQUENCE up AS int MINVALUE -2147483648 START -5
+CREATE SEQUENCE down AS smallint INCREMENT -1 MAXVALUE 32767 START 5
+ALTER SEQUENCE up AS bigint
+ALTER SEQUENCE down AS int
+SELECT sequencename, min_value, max_value FROM pg_sequences ORDER BY 1

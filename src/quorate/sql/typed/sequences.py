@@ -237,8 +237,12 @@ def _owner(reader: Reader) -> tuple[str, ...]:
 def _with_options(given: dict[str, Any], old: SequenceRow | None, name: str) -> SequenceRow:
     row = (old or SequenceRow(name))._asdict() | dict.fromkeys(() if old else ("lowest", "highest", "start", "last"))
     limit = 1 << _BITS[row["type"]] - 1
-    if "type" in given:
-        row |= {key: None for key, end in (("lowest", -limit), ("highest", limit - 1)) if row[key] == end}
+    if given.get("type") in _BITS:  # a bound at the end of the old type moves to the end of the new one
+        new_limit = 1 << _BITS[given["type"]] - 1
+        if row["lowest"] == -limit:
+            row["lowest"] = -new_limit
+        if row["highest"] == limit - 1:
+            row["highest"] = new_limit - 1
     row |= given | ({"is_called": False} if "last" in given else {})
     if row["type"] not in _BITS or not row["increment"]:
         raise sql_error("22023", "a sequence needs an integer type, and an INCREMENT other than zero")
