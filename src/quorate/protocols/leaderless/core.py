@@ -315,7 +315,9 @@ class Leaderless(Machine):
                 for number in numbers:
                     if not self.writes.on_written(number, sender) and not self.hints.on_written(number):
                         self.reads.on_written(number, sender)
-            case messages.Ask() | messages.Fetch() if self.owners.is_refilling:
+            case messages.Ask() if self.owners.is_refilling:
+                pass
+            case messages.Fetch() if self.owners.is_refilling and not self.owners.streams_while_refilling:
                 pass
             case messages.Ask():
                 self.replica.on_ask(sender, part)

@@ -1,14 +1,18 @@
 """Refill: a node that has lost its disk copies its cells from the other owners before it counts for a read again.
 
 A write that a majority has acknowledged is on every majority of the other owners. Meanwhile the node stores new writes.
+
+During a move that holds in both topologies. An owner that leaves may be gone forever, and its successor then needs the
+cells of this node. So without that owner the node streams what it has, but still answers no read: the owner may only be
+cut off from this node, and pass on writes that this node lacks. It copies those from the successor after the move.
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from quorate.kernel import NodeId
-from quorate.protocols.leaderless import Absorb, Leaderless
+from quorate.protocols.leaderless import Absorb, Leaderless, Preferences
 from quorate.server.leaderless.part import REFILLING, LeaderlessReplica
 from quorate.store import leaderless
 
@@ -23,20 +27,36 @@ def set_refilling(part: LeaderlessReplica, *, is_refilling: bool) -> None:
         part.jobs.refusal = REFILLING if is_refilling else None
 
 
-def uncovered_owners(
-    state: Leaderless, node: NodeId, sources: Collection[NodeId], *, may_lose: bool = False
-) -> tuple[NodeId, ...]:
-    """Return the owners of some keys of a node for which the sources are too few; empty if there are no such keys.
+def _owners_with(node: NodeId, *topologies: Preferences) -> Iterator[tuple[NodeId, ...]]:
+    """Yield the owners of each run of keys that a node has."""
+    for topology in topologies:
+        yield from (owners for _start, _end, owners in topology.runs() if node in owners)
 
-    With `may_lose`, no copy is expected from an owner that is being removed.
-    """
-    staying = (state.next_topology or state.topology).nodes()
-    for _start, _end, owners in state.owners.preferences[0].runs():
-        others = [one for one in owners if one != node and (one in staying or not may_lose)]
-        needed_count = max(min(len(owners) // 2 + 1, len(others)), not may_lose)
-        if node in owners and sum(one in sources for one in others) < needed_count:
+
+def _are_covered(owners: tuple[NodeId, ...], sources: Collection[NodeId], lost: Collection[NodeId]) -> bool:
+    """Return whether the sources are a majority of the owners, or all of them that are not lost."""
+    others = [one for one in owners if one not in lost]
+    return sum(one in sources for one in others) >= min(len(owners) // 2 + 1, len(others))
+
+
+def uncovered_owners(state: Leaderless, node: NodeId, sources: Collection[NodeId]) -> tuple[NodeId, ...]:
+    """Return the owners of some keys of a node for which the sources are too few; empty if there are no such keys."""
+    for owners in _owners_with(node, *state.owners.preferences):
+        if len(owners) == 1 or not _are_covered(owners, sources, [node]):
             return owners
     return ()
+
+
+def _may_stream(state: Leaderless, sources: Collection[NodeId]) -> bool:
+    """Return whether data moves, and this node has its old cells back, except for those that only leavers have."""
+    if state.next_topology is None:
+        return False
+    lost = {state.node, *set(state.topology.nodes()).difference(state.next_topology.nodes())}
+    return all(_are_covered(one, sources, lost) for one in _owners_with(state.node, state.owners.preferences[0]))
+
+
+def _may_read(state: Leaderless, sources: Collection[NodeId]) -> bool:
+    return all(_are_covered(one, sources, [state.node]) for one in _owners_with(state.node, *state.owners.preferences))
 
 
 async def refill(part: LeaderlessReplica) -> None:
@@ -53,11 +73,15 @@ async def refill(part: LeaderlessReplica) -> None:
             buckets[peer] = await _copy(part, peer, first)
         sources = [peer for peer, first in buckets.items() if first == leaderless.BUCKET_COUNT]
         # Without a source, this node may only know a topology that is long outdated.
-        if sources and plans == state.owners.plans and not uncovered_owners(state, state.node, sources, may_lose=True):
-            if state.owners.is_joint:
+        if sources and plans == state.owners.plans:
+            if _may_read(state, sources):
+                if state.owners.is_joint:
+                    state.streams.index_keys()
+                set_refilling(part, is_refilling=False)
+                return
+            if not state.owners.streams_while_refilling and _may_stream(state, sources):
                 state.streams.index_keys()
-            set_refilling(part, is_refilling=False)
-            return
+                state.owners.streams_while_refilling = True
         await asyncio.sleep(_RETRY_AFTER_S)
 
 
