@@ -319,3 +319,16 @@ def test_a_table_returns_with_its_extensions_but_a_materialized_view_does_not(sh
     assert shop("ALTER TABLE t ADD more hstore; SELECT tags -> 'a' FROM t WHERE mail = 'ANN'") == [("1",)]
     with pytest.raises(QuorateError, match="is a materialized view"):
         shop.undo("--table m")
+
+
+@pytest.mark.parametrize(
+    ("mistake", "is_named"),
+    [
+        ("TRUNCATE orders RESTART IDENTITY CASCADE; INSERT INTO orders (customer) VALUES ('dan')", True),
+        ("UPDATE orders SET customer = 'dan' WHERE id = 1", False),
+    ],
+)
+def test_the_preview_says_if_a_later_row_may_have_an_earlier_id(shop, mistake, is_named):
+    shop.begin(ORDERS)
+    shop.sql.executescript(mistake)
+    assert ("its ids have restarted" in shop.undo("--table orders")) == is_named

@@ -205,8 +205,10 @@ class Archiver:
         return image
 
     def _look_for_test(self, cluster: exports.Description) -> None:
-        with suppress(OSError):  # only a metric needs it
-            self._tested_us = self._repository.tested_us(cluster.time_us)
+        with suppress(OSError):  # only the status needs it
+            self._tested_us, failed_us = self._repository.last_tests_us(cluster.time_us)
+            cause = "the last restore test has failed; `quorate backup test` shows why"
+            self._on_outcome("damage", cause if failed_us > self._tested_us else "")
 
     async def _publish(self, source: Source, name: str, time_us: int, heads: Iterable[Segment] = ()) -> None:
         """Pass a time and that of the last restore test to the nodes, and let them release the log before `heads`."""

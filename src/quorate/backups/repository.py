@@ -10,6 +10,7 @@
     nodes/label-N      empty; it tells a directory from any other at the same path, such as a bare mount point
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
+    tested/failed-TIME a later one that has found damage
     writers/N          who writes here, and who below `histories/`; see that module
 
 Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
@@ -252,13 +253,30 @@ class Repository:
         return max(self._numbered(folder), default=(0, ""))[0]
 
     def tested_us(self, now_us: int) -> int:
-        """Return the time of the last restore test, or 0. One in the future was dated by a wrong clock."""
-        return max((time for time, _ in self._numbered("tested") if time <= now_us + CLOCK_ERROR_US_MAX), default=0)
+        """Return the time of the last successful restore test, or 0."""
+        return self.last_tests_us(now_us)[0]
+
+    def last_tests_us(self, now_us: int) -> tuple[int, int]:
+        """Return when a restore test last passed, and last failed. One in the future was dated by a wrong clock."""
+        times = {"": 0, "failed-": 0}
+        for name in self.objects.names("tested"):
+            if (match := re.fullmatch(r"(failed-|)(\d+)", name)) and int(match[2]) <= now_us + CLOCK_ERROR_US_MAX:
+                times[match[1]] = max(times[match[1]], int(match[2]))
+        return times[""], times["failed-"]
 
     def note_test(self, time_us: int) -> None:
         """Record a successful restore test in place of all others, also those with a later date."""
         self.write(f"tested/{time_us}", None)
         self.discard([f"tested/{name}" for time, name in self._numbered("tested") if time != time_us])
+        self._forget_failed_tests()
+
+    def note_failed_test(self, time_us: int) -> None:
+        """Record a restore test that has found damage, in place of earlier such records."""
+        self._forget_failed_tests()
+        self.write(f"tested/failed-{time_us}", None)
+
+    def _forget_failed_tests(self) -> None:
+        self.discard([f"tested/{name}" for name in self.objects.names("tested") if name.startswith("failed-")])
 
     def advance(self, folder: str, number: int) -> None:
         """Add a number to a folder, and try to remove the lower ones."""

@@ -4,7 +4,7 @@ import json
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -28,7 +28,7 @@ from quorate.backups.scratch import DiskMap
 from quorate.backups.thawing import is_cold, naming_cold_objects
 from quorate.backups.timeline import Point, Timeline
 from quorate.kernel import NodeId
-from quorate.kernel.errors import ConfigError
+from quorate.kernel.errors import ConfigError, Corrupt
 from quorate.process.config_file import load_config
 from quorate.process.local_configs import write_local_configs
 from quorate.process.running import serve_real
@@ -192,7 +192,17 @@ def embedded_config(cluster: exports.Description, directory: Path) -> Config:
 
 
 async def rehearse(timeline: Timeline, report: Report) -> None:
-    """Restore the latest state to one temporary node, check the log between two backups, and record the success."""
+    """Restore the latest state to one temporary node, check the log between two backups, and record the result."""
+    try:
+        await _rehearse(timeline, report)
+    except Corrupt:
+        with suppress(OSError):  # the damage is the more important error
+            timeline.repository.note_failed_test(time.time_ns() // 1_000)
+        raise
+    timeline.repository.note_test(time.time_ns() // 1_000)
+
+
+async def _rehearse(timeline: Timeline, report: Report) -> None:
     point = timeline.latest()
     with TemporaryDirectory(prefix="quorate-restore-") as scratch:
         await restore(timeline, point, [embedded_config(point.backup.cluster, Path(scratch))], report)
@@ -202,7 +212,6 @@ async def rehearse(timeline: Timeline, report: Report) -> None:
         if not is_cold(error):
             raise
         report(f"the previous backup was not compared: {error}")
-    timeline.repository.note_test(time.time_ns() // 1_000)
 
 
 async def _compare_with_previous(timeline: Timeline, point: Point, report: Report) -> None:

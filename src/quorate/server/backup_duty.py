@@ -33,7 +33,11 @@ _PROBLEMS: Final = b"backup:problems"
 _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
 # These have a key of their own, because version 0.3.0 would show them forever after a rollback.
 _SIDE_PROBLEMS: Final = b"backup:side-problems"
-_SIDE_FAILURES: Final = {"prune": "old backups were not removed", "gap": "a gap in the archived log was found"}
+_SIDE_FAILURES: Final = {
+    "prune": "old backups were not removed",
+    "gap": "a gap in the archived log was found",
+    "damage": "a damaged backup was reported",
+}
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1

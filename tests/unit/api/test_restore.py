@@ -58,6 +58,7 @@ async def round_trip(path: Path) -> None:
     with pytest.raises(Corrupt, match="differs from what the cluster sent"):
         await backups.rehearse(timeline, print)
     assert not repository.highest("tested")
+    assert repository.last_tests_us(1 << 60)[1], "the nodes learn of the failure"
 
 
 @pytest.mark.real

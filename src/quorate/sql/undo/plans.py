@@ -49,6 +49,7 @@ class TablePlan:
         self.present = past if self.is_dropped else TableVersion(engine, past.name)
         self.columns = restored_columns(past, self.present, options.skipped_columns)
         self.counts = Counter[RowAction]()
+        self.has_restarted_ids = False
         self._kept: dict[RowAction, int] = {}
         self._options = options
         self._file = apsw.Connection("")
@@ -153,6 +154,8 @@ class TablePlan:
             yield "it has no primary key, so a changed row counts as a missing row and a later one"
         if facts.alias and not facts.is_autoincrement and self.counts[RowAction.CHANGE]:
             yield "it lacks AUTOINCREMENT, so a row to change may be a later one that got the id of a deleted row"
+        elif self.has_restarted_ids:
+            yield "its ids have restarted, so a row to change may be a later one, which is lost; see --keep-changed"
         if others := [one.name for one in facts.columns if not (one.is_generated or folded(one.name) in self.columns)]:
             yield f"these columns stay as they are, and get their defaults in added rows: {', '.join(others)}"
         triggers = [one.name for one in self.present.application_triggers()]

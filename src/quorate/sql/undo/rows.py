@@ -42,6 +42,8 @@ def planned(
             for name, condition in conditions.items():
                 plan = stack.enter_context(closing(TablePlan(TableVersion(earlier, name), engine, options)))
                 plan.compare(condition)
+                if plan.counts[RowAction.CHANGE]:
+                    plan.has_restarted_ids = is_behind(engine, _earlier_positions([plan]))
                 plans.append(plan)
         if unknown := set(options.skipped_columns).difference(*(plan.past.places for plan in plans)):
             raise UsageError(f"none of these tables had the column {min(unknown)!r}")
