@@ -460,6 +460,7 @@ def test_keys_and_leases_of_etcd_go_in_and_out(quorate, cluster, start_quorate, 
         etcd(url, "kv/txn", success=[{"request_put": {"key": b"k\xff%d" % n, "value": b"v" * n}} for n in range(120)])
         for key in (b"lock/z", b"lock/a", b"mine"):
             etcd(url, "kv/put", key=key, lease=1 << 62)
+        assert "give --etcd" not in quorate("export", tmp_path / "unused.jsonl")
         etcd(cluster.etcd, "kv/put", key=b"mine", value=b"ours")
         said = quorate("import", url, "--etcd", cluster.etcd, status=1)
         assert "'mine': the target has other data" in said and "122 keys of etcd are equal" in said

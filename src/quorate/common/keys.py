@@ -34,5 +34,6 @@ def cleanup_marker(prefix: bytes) -> bytes:
     return prefix + CLEANUP_SUFFIX
 
 
+ETCD_KEY_PREFIX: Final = b"etcd:k"
 ETCD_STATE: Final = b"etcd:state"
 """A key of the system database. It exists if the etcd port was ever used, and changes with every revision."""

@@ -8,7 +8,8 @@ data, remembers that, never founds a cluster, and enters one only with an admiss
 founder is in a cluster, it has no links and serves no requests.
 
 Members that joined later are not under `[peers]` of the founders. They send the founders reminders
-(`replication/reminders.py`), and an empty founder listens for that before it starts.
+(`replication/reminders.py`), and an empty founder listens for that before it starts. The other founders remind it too,
+because its file may have lost them along with its disk.
 
 Invariants  A directory enters at most one cluster, and stores that before its first link.
             Each founder knows the directories of all founders before it votes.
@@ -117,6 +118,8 @@ class Founding:
         # The new directory of each member that asks for an admission, and when it last did.
         self.petitions: dict[NodeId, tuple[int, Instant]] = {}
         self.is_removed = False
+        # Whether to expect that the file of another founder has lost this one. If not, it will connect by itself.
+        self.doubts_founders = False
         self._linked_at = context.env.clock.now()
         # Why this node must not found a cluster, if that is known without its directory.
         self._why_not_new = ""
@@ -236,13 +239,13 @@ class Founding:
         ]
 
     def look(self) -> None:
-        """Remind the members that should connect to this node. A founder only does so to learn of its removal."""
+        """Remind the members that should connect to this node. That is also how it learns of its removal."""
         links, config, now = self._context.links, self._context.config, self._context.env.clock.now()
         is_founder = self._node in self._record.origin.directories and not config.join
         if links.peer_directories():
             self._linked_at = now
         is_expected = self._members.first.configuration.is_voter(self._node) and now < self._linked_at + _ALONE_SPAN
-        if self.cluster_id is None or (is_founder and is_expected):
+        if self.cluster_id is None or (is_founder and is_expected and not self.doubts_founders):
             return
         if config.audit or links.is_isolated or self.is_removed:
             return
@@ -363,7 +366,8 @@ class Founding:
         if own.has_lost_data or own.is_restored or self.cluster_id == 0:
             return False
         if self.cluster_id is not None:  # a sole founder may have started while all later members were away
-            return self._is_known_otherwise(hello) and not self._members.peers() and not own.admissions
+            is_alone = not self._members.peers() or self._members.first.configuration.members == (self._node,)
+            return self._is_known_otherwise(hello) and is_alone and not own.admissions
         # Earlier releases do not send the directories.
         is_of_older_cluster = hello.origin.cluster_id == 0 and hello.versions.initial != 0
         return self._is_known_otherwise(hello) or (is_of_older_cluster and hello.node in config.founders)

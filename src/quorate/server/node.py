@@ -44,10 +44,10 @@ from quorate.server.routing import Chooser, Gate, RouteAgreement, StoredKeys, ch
 from quorate.server.space import DiskSpace
 from quorate.server.splits import SplitWatch
 from quorate.server.sql.desk import Desk
-from quorate.server.status import keyspace_infos, node_info
+from quorate.server.status import has_etcd_keys, keyspace_infos, node_info
 from quorate.server.timekeeping import Timekeeping
 from quorate.storage import Base, WriteAheadLog
-from quorate.store import ETCD_STATE, Caller, Change, Command, NodeInfo, ReplyError, key_counters
+from quorate.store import Caller, Change, Command, NodeInfo, ReplyError, key_counters
 
 if TYPE_CHECKING:
     from quorate.server.audit.part import AuditPart
@@ -65,7 +65,7 @@ async def _checkpoint_quietly(part: Part) -> None:
 class Node:
     """One member of a cluster, running on an `Env`."""
 
-    # Set before the start if its machine may be reset to a snapshot, as every real one may; see `splits`.
+    # Set before the start if its machine may be reset, as every real one may; see `splits` and `founding.py`.
     watches_splits = False
     _splits: SplitWatch | None = None
 
@@ -208,6 +208,7 @@ class Node:
     async def _find_cluster(self) -> None:
         """Listen for peers, and hold requests until this node belongs to a cluster."""
         founding = self._founding = Founding(self.context, self.members, self.formats, self._client_tls)
+        founding.doubts_founders = self.watches_splits
         healer = self.healer = Healer(self.context, self.members, founding, self.handover, self._parts_in_use)
         self._administration.replacements, self.actions[b"PROBE"] = healer.replacements, healer.probe
         if self.config.listen.peer:  # an embedded store has no peers
@@ -504,7 +505,7 @@ class Node:
         }
         info.version, info.format = self.version, self.formats.current
         info.flushdb_spares_services = self.formats.initial not in (1, 2)
-        info.has_etcd_data = any(one.state.system_space.peek(ETCD_STATE) for one in self.replicas.values())
+        info.has_etcd_data = any(map(has_etcd_keys, self.replicas.values()))
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries
             info.counters["cluster_format_version"] = info.format

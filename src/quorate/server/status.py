@@ -2,12 +2,14 @@
 
 from collections.abc import Mapping
 
+from quorate.common.keys import ETCD_KEY_PREFIX, ETCD_STATE, prefix_end
 from quorate.kernel import LogIndex, NodeId
 from quorate.kernel.errors import Unreachable
 from quorate.server.config import Config, Keyspace, level_word, replica_counts
 from quorate.server.members import SPARES, Members
 from quorate.server.part import KeyspacePart
-from quorate.store import KeyspaceInfo, MemberInfo, NodeInfo, PeerInfo, Reply
+from quorate.server.raft_part import Replica
+from quorate.store import KeyspaceInfo, MemberInfo, NodeInfo, PeerInfo, Reply, keys_in_order
 
 
 def design_of(keyspace: Keyspace, config: Config) -> str:
@@ -135,3 +137,9 @@ def _role(members: Members) -> str:
         return "edge"
     is_learner = not (first.group.is_leader or first.configuration.is_voter(first.context.env.node))
     return "witness" if first.is_witness else "learner" if is_learner else first.group.role
+
+
+def has_etcd_keys(replica: Replica) -> bool:
+    """Return whether a group has keys of the etcd port. Its state exists as soon as that port was open."""
+    space = replica.state.system_space
+    return bool(space.peek(ETCD_STATE)) and any(keys_in_order(space, ETCD_KEY_PREFIX, prefix_end(ETCD_KEY_PREFIX)))

@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
-from quorate.common.keys import ETCD_STATE, prefix_end
+from quorate.common.keys import ETCD_KEY_PREFIX, ETCD_STATE, prefix_end
 from quorate.store.etcd import messages as m
 from quorate.store.etcd.errors import Code, EtcdError
 from quorate.store.state.ordered_keys import keys_in_order
@@ -29,7 +29,7 @@ HISTORY_BYTES_MAX: Final = 64 << 20
 """Above this size, the oldest revisions are compacted. A change counts as the old version and `_CHANGE_BYTES`."""
 _CHANGE_BYTES: Final = 512
 _COLLECT_KEY_COUNT: Final = 500
-_CURRENT, _DELETED, _CHANGED = b"etcd:k", b"etcd:d", b"etcd:r"
+_CURRENT, _DELETED, _CHANGED = ETCD_KEY_PREFIX, b"etcd:d", b"etcd:r"
 ABOVE_ALL_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
 
 
