@@ -166,6 +166,13 @@ groups:
         annotations:
           summary: Clients keep sending wrong passwords or forbidden commands.
           runbook: docs/operations/runbook.md#quorateaccessdenied
+      - alert: QuorateLoginsDiffer
+        expr: quorate_login_problems > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The file of a node would let in clients that the other nodes refuse.
+          runbook: docs/operations/runbook.md#quorateloginsdiffer
       - alert: QuorateTrailIncomplete
         expr: increase(quorate_trail_lost_total[1h]) > 0
         for: 0m
@@ -251,6 +258,18 @@ groups:
         annotations:
           summary: Runs of a workflow are paused and wait for a person.
           runbook: docs/operations/runbook.md#quoraterunspaused
+      - record: workflow:quorate_failed_runs:max
+        expr: max by (job, workflow) (quorate_workflow_runs{status="failed"})
+      - alert: QuorateRunsFailed
+        # Failed runs are kept for days, so only a rise counts. A new workflow may have some at its first scrape.
+        expr: >-
+          workflow:quorate_failed_runs:max > min_over_time(workflow:quorate_failed_runs:max[1h])
+          or (workflow:quorate_failed_runs:max > 0 unless last_over_time(workflow:quorate_failed_runs:max[1h] offset 1h))
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Runs of a workflow have failed within the last hour.
+          runbook: docs/operations/runbook.md#quoraterunsfailed
       - alert: QuorateTicketsWaiting
         expr: max by (job) (quorate_oldest_ticket_seconds) > 60
         for: 5m

@@ -140,11 +140,11 @@ def test_only_current_users_call_programs_even_without_the_cluster(secured, monk
 
 @pytest.mark.parametrize("setting", [None, False, True])
 def test_an_upgraded_cluster_warns_until_its_operator_decides(secured, monkeypatch, caplog, setting):
-    def as_upgraded(server, info, describe=Server._describe_access):
+    def as_upgraded(server, info, describe=Server._describe_calls):
         info.cluster_id = "0"
         describe(server, info)
 
-    monkeypatch.setattr(Server, "_describe_access", as_upgraded)
+    monkeypatch.setattr(Server, "_describe_calls", as_upgraded)
 
     @secured(protect_calls=setting)
     async def _(site):

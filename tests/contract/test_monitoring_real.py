@@ -65,6 +65,8 @@ CASES = {
     "LeaderFlapping": ("quorate_groups{}", "1x60", "4x60", {"quorate_leader_changes_total{}": "0+1x60"}),
     "ApplyLag": ("quorate_group_unapplied_entries{}", "10001x60", "10000x60", {}),
     "RunsPaused": ('quorate_workflow_runs{status="paused",}', "1x60", "0x60", {}),
+    "RunsFailed": ('quorate_workflow_runs{status="failed",}', "9x90 2x10 3x130", "0x9 9x90 2x130", {}),
+    "LoginsDiffer": ("quorate_login_problems{}", "1x60", "0x55 1x5", {}),
     "TicketsWaiting": ("quorate_oldest_ticket_seconds{}", "61x60", "60x60", {}),
     "DeadLetters": ('quorate_queue_jobs{state="failed",}', "1x60", "0x60", {}),
     "Restarted": ("quorate_start_time_seconds{}", "1x50 2x10", "1x30 2x30", {}),

@@ -56,14 +56,14 @@ def test_a_node_that_lets_in_more_than_the_others_is_named(make_cluster, quorate
     assert output("security users set ann on >secret") == "user ann is saved\n"
     assert "there was no user anne" in output("security users set anne off")
     cluster.write_config(odd, extra='[access.users]\nann = "on >secret"')
-    assert output("cluster reload").count("now need no password") == 1
-    warning = re.compile(r"node (\d) needs no password")  # `status` leaves out a node that is slow to answer
+    assert output("cluster reload").count("has lost its password") == 1
+    warning = re.compile(r"node (\d): it has lost its password")  # `status` leaves out a node that is slow to answer
     assert cluster.wait(lambda: warning.findall(output("status --password secret")), "warning") == ["2"]
     # A change goes to a random node. The odd one refuses it; after the other one, the command must warn.
     for change in ("set ann off", "delete ann"):
         text = output(f"security users {change}")
         if "cannot be changed here" not in text:
-            assert re.findall(r"warning: (\S+) keeps the user", text) == [odd.redis], text
+            assert re.findall(r"warning: (\S+) has the user", text) == [odd.redis], text
 
 
 @pytest.mark.real
@@ -91,3 +91,32 @@ def test_copies_beside_a_state_or_a_segment_are_ignored(tmp_path, suffix):
             repository.objects.create(f"log/2-9-1-7-1-{part}{end}", b"")
     assert groups_of(tmp_path) == [(1, tmp_path / "state/group-1")]
     assert [one.part for one in repository.segments()] == ["group.1", "keyspace.my_shop-2"]
+
+
+@pytest.mark.real
+@pytest.mark.soak
+def test_the_status_fails_for_nodes_of_different_clusters(make_cluster, quorate_command):
+    cluster = make_cluster(2)
+    for number, node in cluster.nodes.items():
+        node.path.write_text(re.sub(rf"(?m)^{3 - number} = .*$", "", node.path.read_text()))
+        node.start()
+    cluster.wait(lambda: all(node.status() for node in cluster.nodes.values()), "both nodes")
+    done = quorate_command("status", "--at", cluster.at)
+    assert (done.returncode, "belong to different clusters" in done.stdout) == (1, True)
+
+
+@pytest.mark.real
+@pytest.mark.soak
+def test_a_restore_test_that_fails_on_another_machine_is_reported(make_cluster, quorate_command, tmp_path):
+    repository = tmp_path / "saved"
+    cluster = make_cluster(1, extra=f'[backups]\nrepository = "{repository}"\ntest_every = ""\nlog_every = "0.5s"')
+    cluster.start()
+    cluster.wait(lambda: "restorable" in status_of(cluster).get("backups", ""), "backup")
+    block = next((repository / "blocks").iterdir())
+    intact = block.read_bytes()
+    block.write_bytes(intact[:-1])
+    assert quorate_command("backup", "test", str(repository)).returncode == 1
+    cluster.wait(lambda: "a damaged backup" in str(status_of(cluster)), "report")
+    block.write_bytes(intact)
+    assert quorate_command("backup", "test", str(repository)).returncode == 0
+    cluster.wait(lambda: status_of(cluster).get("backup_problems") == [], "end of the report")

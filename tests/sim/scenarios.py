@@ -23,7 +23,13 @@ from quorate.lab.jobs import Drive, make_job, open_engine, open_results
 from quorate.server.sql import recent_commits
 from tests import searches
 from tests.sim import test_consistent_restores, test_founding, test_moves_faults
-from tests.sim.healing import test_backups_while_healing, test_spares
+from tests.sim.healing import (
+    test_backups_while_healing,
+    test_file_logins,
+    test_lost_peers,
+    test_refill_during_move,
+    test_spares,
+)
 from tests.sim.joint import campaign as joint_campaign
 from tests.sim.sql import campaign as file_campaign
 from tests.sim.sql.row_campaign import run_row_campaign
@@ -47,7 +53,14 @@ def founding(seed, _monkeypatch):
 
 
 def healing(seed, _monkeypatch):
-    test_spares.heal_under_partitions(seed)
+    if seed % 6 == 3:
+        test_refill_during_move.lose_a_disk_during_a_move(seed)
+    elif seed % 6 == 4:
+        test_file_logins.lose_passwords(seed)
+    elif seed % 6 == 5:
+        test_lost_peers.lose_peers(seed)
+    else:
+        test_spares.heal_under_partitions(seed)
 
 
 def restores(seed, monkeypatch):

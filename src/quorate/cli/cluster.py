@@ -71,17 +71,16 @@ def status(access: Access) -> None:
         if any(info.get("protect_calls") == "unset" for info in infos):
             advice = "upgrade the programs, and set access.protect_calls = true"
             console.print(f"warning: the ports of RPC and actors are open; {advice}", highlight=False, soft_wrap=True)
-        if any(info.get("is_open") is False for info in infos):  # earlier releases do not report it
-            for node in (info["node"] for info in infos if info.get("is_open")):
-                line = f"warning: node {node} needs no password, unlike others; set `password` in its file"
-                console.print(line, highlight=False, soft_wrap=True)
+        if failed_count := max(info["counters"].get("failed_runs", 0) for info in infos):
+            line = f"failed runs of workflows: {failed_count:,}; see `quorate workflows list --status failed`"
+            console.print(line, highlight=False, soft_wrap=True)
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
         problems = dict.fromkeys(one for info in infos for one in info.get("backup_problems", ()))
         for line in filter(None, (newest.get("backups"), *problems)):
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
         kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
-        for problem in (one for kind in kinds for one in info.get(kind, ())):
+        for problem in (one for kind in (*kinds, "login_problems") for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
         if port := info.get("postgresql_address"):
             line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"
@@ -94,6 +93,11 @@ def status(access: Access) -> None:
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
     is_split = any(info["counters"].get("history_is_split") for info in infos)
+    cluster_ids = {info["node"]: info["cluster_id"] for info in infos if info.get("cluster_id")}
+    if len(set(cluster_ids.values())) > 1:
+        is_split = True
+        listed = ", ".join(f"node {node} to {cluster_id}" for node, cluster_id in cluster_ids.items())
+        console.print(f"these nodes belong to different clusters: {listed}", highlight=False, soft_wrap=True)
     raise typer.Exit(1 if silent or is_split else 0)
 
 

@@ -29,7 +29,7 @@ def _read_password() -> bytes:
 
 
 def _warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
-    """Name the nodes on which a change has no effect. They refuse even a command that would change nothing."""
+    """Name the nodes whose files define a user. They refuse even a command that would change nothing."""
     from quorate.doors.access import DEFINED_IN_FILE
 
     for address in access.at.split(","):
@@ -37,7 +37,7 @@ def _warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
             access._replace(at=address).ask(b"ACL", subcommand, name.encode(), timeout=KNOCK_TIMEOUT_S)
         except QuorateError as cause:
             if DEFINED_IN_FILE in str(cause):
-                echo(f"warning: {address} keeps the user {name} of its own file; change [access.users] there", err=True)
+                echo(f"warning: {address} has the user {name} in its own file; change [access.users] there", err=True)
 
 
 @app.command("list")

@@ -137,8 +137,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backup_problems: list[str] = []
     # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
     protect_calls: str = "off"
-    # Whether a client without a password may read and write all keys.
-    is_open: bool = False
+    # Where the node's file would let in more clients than the cluster does.
+    login_problems: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.
     deadlines: list[str] = []
     # The oldest ticket that waits in the PostgreSQL of an application.

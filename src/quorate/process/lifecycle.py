@@ -122,6 +122,8 @@ class Lifecycle:
             summary += "; the current certificate files are in use"
         if was_secured and not self._server.users.is_secured:
             summary += "; warning: clients of this node now need no password"
+        for problem in self._server.node.info().login_problems:
+            summary += f"; warning: {problem}"
         if pending:
             summary += f"; a restart is needed for {', '.join(pending)}"
         if new.log.level != old.log.level:

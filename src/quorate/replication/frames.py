@@ -72,6 +72,8 @@ class Kind(IntEnum):
     OUTLINES = 34
     # What the sender stores for each bucket and user; see `server/keyspace_usage.py`.
     USAGE = 36
+    # Whether the sender's clients need a password; see `server/file_logins.py`.
+    LOGINS = 37
 
 
 def frame(kind: int, payload: bytes) -> bytes:

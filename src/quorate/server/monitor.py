@@ -141,6 +141,8 @@ def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
         yield alert, "ticket", f"Backups: {problem}."
     for problem in info.clock_problems:
         yield "QuorateClockWrong", "ticket", f"On this node, {problem}."
+    for problem in info.login_problems:
+        yield "QuorateLoginsDiffer", "ticket", f"Node {info.node}: {problem}."
     for peer in info.peers:
         if not peer.reachable:
             yield "QuoratePeerUnreachable", "ticket", f"Node {peer.node} does not respond."

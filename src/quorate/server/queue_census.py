@@ -26,6 +26,15 @@ class QueueCensus:
         self._node = node
         self._rows: _Rows = {}
         self._steps: Iterator[bool] | None = None
+        self._failed_run_count = 0
+        self._recount_at: int = node.env.clock.now()
+
+    def failed_run_count(self) -> int:
+        """Return how many failed runs are kept. Every client asks for the status, so it may be a second old."""
+        if (now := self._node.env.clock.now()) >= self._recount_at:
+            self._recount_at = now + seconds(1)
+            self._failed_run_count = sum(row.get("runs_failed", 0) for row in self.rows().values())
+        return self._failed_run_count
 
     def rows(self) -> _Rows:
         """Return the counts by the name of the queue."""

@@ -19,6 +19,7 @@ from quorate.server.config.loader import users_in
 from quorate.server.console.application import Application
 from quorate.server.deadlines import deadline_alerts
 from quorate.server.drills import Drills
+from quorate.server.file_logins import FileLogins
 from quorate.server.history import History
 from quorate.server.monitor import overview_of, report_of
 from quorate.server.node import Node
@@ -47,6 +48,8 @@ class Server:
     def __init__(self, node: Node, *, tls: Callable[[str], ssl.SSLContext | None] = lambda _port: None) -> None:
         self.node = node
         self.users = users_of(node)
+        # Audit nodes do not trust their peers.
+        self._logins = None if node.config.audit else FileLogins(node, self.users)
         self.redis_address: Address | None = None
         self.http_address: Address | None = None
         self.dns_address: Address | None = None
@@ -92,8 +95,10 @@ class Server:
         if not config.audit:
             self.users.table = UserTable(self.node, self.users)
             self._quotas = QuotaShares(self.node, QuotaGuard(self.node, self.users).shares)
-            self.node.on_info.append(self._describe_access)
+            self.node.on_info.append(self._describe_calls)
             self.node.on_info.append(lambda info: describe_tickets(self.node, info))
+        if self._logins is not None:
+            self._logins.start()
         self.node.on_info.append(self._describe_deadlines)
         if config.access.trail_key:
             self.users.trail = Trail(env, config.access.trail_key.encode())
@@ -101,6 +106,7 @@ class Server:
         if listen.redis:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
+            self._resp.status = self._status
             self._resp.announced_address = lambda: config.redis.get(config.node, "")
             if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
                 old_code("resp").apply_limits(self._resp, config.limits)
@@ -141,9 +147,13 @@ class Server:
             count -= len(self._resp.connections)
         return count
 
-    def _describe_access(self, info: NodeInfo) -> None:
+    def _status(self) -> NodeInfo:
+        info = self.node.info()
+        info.counters["failed_runs"] = self._census.failed_run_count()
+        return info
+
+    def _describe_calls(self, info: NodeInfo) -> None:
         config = self.node.config
-        info.is_open = not self.users.is_secured
         if config.access.protect_calls is None and info.cluster_id == "0":
             info.protect_calls = "unset" if config.tls.redis or self.users.is_secured else "off"
         else:
@@ -169,7 +179,10 @@ class Server:
         """Use a checked configuration that differs only in reloadable keys."""
         self.node.reconfigure(config)
         self.users.record("reload", "", "")
-        self.users.configure(users_in(config))
+        if self._logins is None:
+            self.users.configure(users_in(config))
+        else:
+            self._logins.reload()
         if self._resp is not None:
             self._resp.reconfigure(_resp_config(config))
         if self._http is not None:

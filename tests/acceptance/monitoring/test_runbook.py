@@ -40,7 +40,7 @@ SECTIONS = dict(
 )
 STEPS = {name: text.split("```")[1].splitlines()[1:] for name, text in SECTIONS.items() if "```" in text}
 SHORTER = {r"for: \w+": "for: 0s", r"\[15m\]": "[20s]", r"\[\d+[mhd]\]": "[6s]", r"86400\)": "1)", "> 10000": "> 20"}
-SHORTER |= {r"> (26|9 \* 24) \* 3600": "> 30", " offset 9d": ""}
+SHORTER |= {r"> (26|9 \* 24) \* 3600": "> 30", " offset 9d": "", "offset 1h": "offset 6s"}
 # They report a problem with status 1.
 CHECKS = ("quorate status", "quorate cluster reload")
 
@@ -230,6 +230,26 @@ def paused_run(site):
         yield
 
 
+def failed_run(site):
+    carriers = {}
+
+    @step(attempts=1)
+    def ship() -> None:
+        carriers["main"].append("parcel")
+
+    @workflow(name="deliver")
+    async def deliver() -> None:
+        await ship()
+
+    with site.connect() as db:
+        db.workflow_worker(deliver)
+        site.variables |= {"WORKFLOW": "deliver", "RUN": db.start(deliver).id}
+        yield "KeyError"
+        assert "failed runs of workflows: " in site.shell("quorate status")
+        carriers["main"] = []
+        yield
+
+
 def forgotten_transaction(site):
     with site.connect() as db, ThreadPoolExecutor() as pool, contextlib.closing(quorate.sql.open(db, "app")) as sql:
         sql.executescript("CREATE TABLE t (n); BEGIN; INSERT INTO t VALUES (1)")
@@ -317,6 +337,7 @@ INCIDENTS = {
     "AccessDenied": partial(commanded, "redis-cli $REDIS -a hidden -r 50 QUORATE.SNAPSHOT", "quorate.snapshot"),
     "SqlBlocked": forgotten_transaction,
     "RunsPaused": paused_run,
+    "RunsFailed": failed_run,
     "TicketsWaiting": waiting_ticket,
     "DeadLetters": dead_letter,
     "Drill": partial(drilled, "slow-network", [1], "accepted"),

@@ -1,6 +1,7 @@
 """Paused runs in metrics and alerts."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -51,6 +52,7 @@ def test_every_node_counts_a_run_for_as_long_as_it_is_paused(group_count):
         with pytest.raises(Failed):
             await runs[0]
         await expect(2)
+        assert json.loads(await db.executor.admin([b"STATUS"]))["counters"]["failed_runs"] == 1
         assert len([info async for info in db.workflow_runs()]) == 3
         for run in runs[1:]:
             await run.cancel(undo=False)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 from quorate.doors.access.passwords import SALT_BYTES, SLOW, Passwords, fast_hash
 from quorate.doors.access.trail import Trail
 from quorate.env import Env
-from quorate.kernel.errors import ConfigError, Refused
+from quorate.kernel.errors import ConfigError, Overloaded, Refused
 from quorate.store import ReplyError, User, access
 
 log = logging.getLogger("quorate.access")
@@ -102,25 +102,29 @@ class Users:
         # Set while there are quotas: returns the refusal for a user, a database and a request.
         self.quota: Callable[[str, int, list[bytes]], ReplyError | None] | None = None
         self.on_change: dict[Callable[[], None], None] = {}
+        self.on_replaced: Callable[[], None] = lambda: None
+        # Whether `default` needs a password that this node has yet to learn from a peer.
+        self.is_password_unknown = False
         # By reason, object and user; the newest last.
         self.denials: dict[tuple[str, str, str], Denial] = {}
         self.denied_count = 0
         self.failed_login_count = 0
-        self._replicated: dict[str, User] = {}
+        self.replicated: dict[str, User] = {}
         self._passwords = Passwords()
 
     def configure(self, configured: dict[str, User]) -> None:
         """Replace the users of the configuration."""
         self.configured = configured
-        self.all = self._replicated | configured
+        self.all = self.replicated | configured
         for listener in list(self.on_change):
             listener()
 
     def replace(self, table: Mapping[str, list[str]]) -> None:
         """Replace the users of the cluster."""
-        kept = {name: user for name, user in self._replicated.items() if user.rules() == table.get(name)}
-        self._replicated = {name: kept.get(name) or User(name, rules) for name, rules in table.items()}
+        kept = {name: user for name, user in self.replicated.items() if user.rules() == table.get(name)}
+        self.replicated = {name: kept.get(name) or User(name, rules) for name, rules in table.items()}
         self.configure(self.configured)
+        self.on_replaced()
 
     # -- logins --------
 
@@ -142,6 +146,8 @@ class Users:
 
     def is_immediate(self, name: str) -> bool:
         """Return whether `log_in_now` can decide, because it needs neither the cluster nor a slow hash."""
+        if name == "default" and self.is_password_unknown:
+            return False
         user = self.configured.get(name)
         return self.table is None if user is None else not any(one.startswith(SLOW) for one in user.hashes)
 
@@ -153,6 +159,8 @@ class Users:
         """Return the login, or None if it fails. Raise Overloaded if too many are waiting."""
         if self.is_immediate(name):
             return self.log_in_now(name, password, address)
+        if name == "default" and self.is_password_unknown:  # a client would take a refusal for a wrong password
+            raise Overloaded("the file of this node has lost its password; use another node")
         if self.table is not None and name not in self.configured:
             await self.table.catch_up()
         return self._conclude(name, await self.verify(self._hashes(name), password, address, name), address)

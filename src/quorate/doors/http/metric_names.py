@@ -66,6 +66,7 @@ NODE: Final = {
     "log_spool_bytes": "Compacted entries that are kept on disk for peers that are catching up.",
     "quota_used_percent": "How much of its quota the fullest database, bucket, user or node has.",
     "connections_used_percent": "How many of its allowed connections the Redis or the PostgreSQL port has.",
+    "login_problems": "Users that the file of this node would let in, unlike the rest of the cluster.",
     "postgresql_sessions": "Sessions of the PostgreSQL port.",
     "postgresql_processes": "Processes that run the sessions of the PostgreSQL port.",
     "backup_problems": "How many of these fail: the log or its continuity, backups, prunes, restore tests, access.",

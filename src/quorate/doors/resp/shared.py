@@ -63,6 +63,8 @@ class SharedState(Generic[C]):
         self.round = Round(env.clock)
         self.window = Window(env.clock, lambda: self.timings.histograms["turn", ""].sum_ns)
         self.tracer: Tracer | None = None
+        # Returns the reply to QUORATE.STATUS, which may cost more than the facts that each login needs.
+        self.status = backend.info
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
         self.is_witness: Callable[[], bool] = lambda: False

@@ -143,7 +143,7 @@ def _unwatch(connection: Connection, args: list[bytes]) -> DoorReply:
 
 @door_command("QUORATE.STATUS", 1, "Returns the status of this node and its peers as JSON.", "fast loading stale")
 def _status(connection: Connection, _args: list[bytes]) -> DoorReply:
-    return msgspec.json.encode(connection.server.backend.info())
+    return msgspec.json.encode(connection.server.status())
 
 
 @door_command(
