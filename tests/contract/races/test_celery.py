@@ -89,3 +89,16 @@ def test_only_a_late_acknowledgement_survives_a_killed_worker(app, url, acks_lat
 def test_a_task_that_does_not_run_is_shown(app, add):
     expect("unknown", race(lambda: app.send_task("elsewhere")), "elsewhere")
     assert "add did not run" in str(race(lambda: add.apply_async(countdown=3600)))
+
+
+def test_a_refutation_does_not_need_every_order_of_unrelated_tasks(app, url):
+    @app.task(shared=False)
+    def look():
+        run(psycopg, url, "SELECT balance FROM account WHERE id = 2")
+
+    def request():
+        deposit(psycopg, url)
+        for _ in range(3):
+            look.delay()
+
+    expect("refuted", race(request, request, runs=12))

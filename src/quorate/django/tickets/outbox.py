@@ -1,17 +1,12 @@
 """Writes tickets with the transactions of a connection of Django."""
 
-import re
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
-from django.db import NotSupportedError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.services import tickets
-
-_READS_LASTVAL: Final = re.compile(r"\blastval\s*\(\s*\)", re.IGNORECASE).search
-_MAY_TAKE_ID: Final = re.compile(r"\b(?:insert|nextval)\b", re.IGNORECASE).search
 
 
 def run_on(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) -> tickets.Rows:
@@ -35,8 +30,6 @@ class DjangoOutbox(tickets.Outbox):
     def __init__(self, source: tickets.TicketSource, wrapper: BaseDatabaseWrapper) -> None:
         super().__init__(source)
         self._wrapper = wrapper
-        # That of the last ticket, until the application may have used a sequence of its own.
-        self._last_number: int | None = None
         internals.watch_transactions(
             wrapper, around_commit=self._commit, before_rollback=self.forget, before_rollback_to=self.drop_waiting
         )
@@ -54,30 +47,11 @@ class DjangoOutbox(tickets.Outbox):
 
     def flush(self) -> None:
         """Insert the tickets that wait."""
-        self.insert(self._run_insert)
+        self.insert(lambda *args: run_on(self._wrapper, *args))
 
-    def _run_insert(self, statement: str, *parameters: object) -> tickets.Rows:
-        rows = run_on(self._wrapper, f"{statement} RETURNING number", *parameters)
-        self._last_number = rows[-1][0]
-        return rows
-
-    def _execute(self, execute: Callable[..., Any], statement: object, *args: object) -> Any:
-        if self.waiting or self._last_number is not None:
-            self._before(str(statement))
-        return execute(statement, *args)
-
-    def _before(self, statement: str) -> None:
-        """Insert the tickets. Their numbers come from a sequence, and `lastval()` must not return one of them.
-
-        So they wait until after a single statement with that call, which cannot be a savepoint.
-        """
-        reads_lastval = _READS_LASTVAL(statement)
-        if not reads_lastval or ";" in statement.rstrip("; \n"):
-            self.flush()
-        if reads_lastval and self._last_number and run_on(self._wrapper, "SELECT lastval()") == [(self._last_number,)]:
-            raise NotSupportedError("lastval() would return the number of a task's ticket; use RETURNING or currval()")
-        if _MAY_TAKE_ID(statement):
-            self._last_number = None
+    def _execute(self, execute: Callable[..., Any], *args: object) -> Any:
+        self.flush()
+        return execute(*args)
 
     def _commit(self, commit: Callable[[], None]) -> None:
         self.flush()

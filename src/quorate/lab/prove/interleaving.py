@@ -28,6 +28,7 @@ from quorate.lab.prove.forks import NoVerdict
 from quorate.lab.prove.orders import Access, Move, Order, Sleepers, still_asleep
 from quorate.lab.prove.outcomes import Outcome, Record, text_of
 from quorate.lab.prove.points import SERVICES, Point, current_point, own_place
+from quorate.lab.prove.serial_orders import kept_orders
 from quorate.lab.prove.source import describe
 from quorate.lab.prove.stage import Stage
 from quorate.lab.prove.templates import Spans
@@ -337,6 +338,8 @@ class Interleaving:
             self._access = Access()
             moves.append(Move(name, tuple(ready), self._access))
             await self._step(ready[name], plan.fault[0] if plan.fault[1] == len(moves) - 1 else "")
+            if plan.is_serial:
+                self._access.writes |= kept_orders(name, self.trace.points[-1], is_polling=ready[name].is_polling)
             if len(moves) >= len(plan.beginning):
                 sleepers = still_asleep(sleepers, moves[-1])
         if len(moves) < max(len(plan.beginning), plan.fault[1] + 1):

@@ -6,7 +6,7 @@ import inspect
 import re
 import sys
 import time
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, groupby
 from typing import Final
@@ -24,9 +24,10 @@ from quorate.lab.prove.fixtures import Fixtures
 from quorate.lab.prove.forks import Missing, NoVerdict, in_child, in_grandchild
 from quorate.lab.prove.id_flow import IdFlow
 from quorate.lab.prove.interleaving import Interleaving, Plan, Trace
-from quorate.lab.prove.orders import Order
+from quorate.lab.prove.orders import Order, Sleepers
 from quorate.lab.prove.outcomes import Outcome
 from quorate.lab.prove.real.access import Login, RealAccess
+from quorate.lab.prove.serial_orders import serial_orders
 from quorate.lab.prove.source import RUN_COUNT, Scenario, call_plain, describe
 from quorate.lab.prove.stage import URL, Stage
 from quorate.lab.prove.stand_ins import StandIns
@@ -192,6 +193,7 @@ class _Proof:
         self._comparison = Comparison(scenario.ignore, self._stage.before)
         # The serial orders that have run, by their beginnings.
         self._references: dict[Order, Reference] = {}
+        self._repetitions: dict[Order, Plan] = {}
         self._id_flow = IdFlow()
         self._left_out: set[str] = set()
         self._details: set[Details] = set()
@@ -236,7 +238,7 @@ class _Proof:
 
     def _race(self, plan: Plan | None) -> None:
         orders = RaceSearch(self._scenario.switches)
-        serial = self._serial_orders()
+        serial = serial_orders(lambda beginning, sleepers: self._reference(beginning, sleepers).moves)
         for beginning, sleepers in orders if plan is None else [plan[:2]]:
             trace = self._run(Plan(beginning, sleepers))
             wrong = self._compare(trace, serial) if SERIAL in self._card.tested else {}
@@ -263,18 +265,11 @@ class _Proof:
             told = [one for one in trace.events if one.point.text or one.remark]
             self._card._blamed = [index for index, one in enumerate(told) if one is pair.first or one is pair.second]
 
-    def _serial_orders(self) -> Iterator[Order]:
-        """Add each order of whole requests and tasks to the references, and yield its beginning."""
-        beginnings: deque[Order] = deque([()])
-        while beginnings:
-            trace = self._reference(beginning := beginnings.popleft())
-            for index, move in list(enumerate(trace.moves))[len(beginning) :]:
-                beginnings += [(*trace.order[:index], other) for other in move.ready if other != move.actor]
-            yield beginning
-
-    def _reference(self, beginning: Order) -> Trace:
-        trace = self._run(Plan(beginning, is_serial=True))
-        repeated = self._run(Plan(beginning, is_serial=True, is_shifted=True))
+    def _reference(self, beginning: Order, sleepers: Sleepers) -> Trace:
+        """Add a serial order to the references."""
+        trace = self._run(Plan(beginning, sleepers, is_serial=True))
+        self._repetitions[beginning] = Plan(beginning, sleepers, is_serial=True, is_shifted=True)
+        repeated = self._run(self._repetitions[beginning])
         if [one.place for one in trace.points] != [
             one.place for one in repeated.points
         ] and self._card.tested.keys() != {INVARIANT}:
@@ -300,14 +295,14 @@ class _Proof:
         # The second or the minute of a real server may have changed since the references ran. Then one more
         # repetition shows which values follow from it.
         for beginning in sorted(wrong, key=lambda one: len(wrong[one]))[:_RECHECK_COUNT_MAX]:
-            late = self._observe(self._timed(Plan(beginning, is_serial=True, is_shifted=True)))
+            late = self._observe(self._timed(self._repetitions[beginning]))
             reference = self._comparison.reference([*self._references[beginning].observations, late])
             self._references[beginning] = reference
             wrong[beginning] = self._comparison.differences(found, reference)
         return min(wrong.values(), key=len)
 
     def _crash(self, plan: Plan | None) -> None:
-        calm = self._reference(())
+        calm = self._reference((), {})
         if self._failing or self._judge(calm, {}, ""):
             return
         untouched = self._comparison.reference([Observation(self._stage.before, calm.spans)])
