@@ -44,6 +44,8 @@ WAIT_S_MAX: Final = 120
 _SLICE_S: Final = 0.01
 _BLOCKED_S: Final = 0.25
 _ATTEMPT_COUNT_MAX: Final = 5
+# One worker stands for any number of processes, so it has a place for each job of a run. A job has at least two steps.
+_JOB_COUNT_MAX: Final = STEP_COUNT_MAX // 2
 
 
 class Plan(NamedTuple):
@@ -309,6 +311,9 @@ class Interleaving:
             keys = [key for key in app._select() if key[0] != "schedule"]
             async with app.open() as db, app._running(db, keys, 0, host=host.ip):
                 self._clients[host] = db
+                for worker in self._workers():
+                    worker.concurrency = _JOB_COUNT_MAX
+                    worker.wake.set()
                 await asyncio.Future()
 
         asyncio.run(serve())
@@ -387,6 +392,8 @@ class Interleaving:
         events, self._released = self.trace.events, point
         events.append(Event(actor.name, point))
         position = len(events) - 1
+        if point.kind == "end" and any(one.queue.limits for one in self._workers()):  # it lets another job begin
+            self._access.writes.add(SERVICES)
         leftovers = self._leftover_threads()
         actor.state, actor.fault, actor.has_slept = "inside", fault, False
         await self._come_to_rest(0)
