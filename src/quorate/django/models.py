@@ -17,8 +17,8 @@ class _Rows(models.Manager[models.Model]):
 class Ticket(models.Model):
     """A call that a transaction has made to the cluster."""
 
-    number = models.BigAutoField(primary_key=True)
-    id = models.CharField(max_length=22)
+    number = models.BigIntegerField()
+    id = models.CharField(max_length=22, primary_key=True)
     line = models.CharField(max_length=32)
     call = models.BinaryField()
     payload = models.BinaryField()
@@ -32,7 +32,6 @@ class Ticket(models.Model):
         db_table = "quorate_tickets"
         default_permissions = ()
         base_manager_name = "objects"
-        constraints = (models.UniqueConstraint(fields=["id"], name="quorate_tickets_id"),)
         indexes = (
             models.Index(fields=["state", "due_at"], name="quorate_tickets_due"),
             models.Index(fields=["number"], condition=models.Q(state="new"), name="quorate_tickets_new"),

@@ -76,8 +76,8 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="Ticket",
             fields=[
-                ("number", models.BigAutoField(primary_key=True, serialize=False)),
-                ("id", models.CharField(max_length=22)),
+                ("number", models.BigIntegerField()),
+                ("id", models.CharField(max_length=22, primary_key=True, serialize=False)),
                 ("line", models.CharField(max_length=32)),
                 ("call", models.BinaryField()),
                 ("payload", models.BinaryField()),
@@ -99,7 +99,6 @@ class Migration(migrations.Migration):
                         name="quorate_tickets_line",
                     ),
                 ],
-                "constraints": [models.UniqueConstraint(fields=("id",), name="quorate_tickets_id")],
             },
         ),
         migrations.RunPython(_name_database, migrations.RunPython.noop, hints={"model_name": "clusterbinding"}),

@@ -19,6 +19,8 @@ def run_on(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) ->
         cursor = wrapper.create_cursor()
         try:
             cursor.execute(statement, parameters or None)
+            while hasattr(cursor, "pgresult") and cursor.nextset():  # only psycopg 3 keeps the earlier results
+                pass
             return list(cursor.fetchall()) if cursor.description else []
         finally:
             cursor.close()

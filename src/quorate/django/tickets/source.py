@@ -134,18 +134,6 @@ def _is_for_tests(database: dict[str, Any]) -> bool:
     return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
 
 
-def _run_beside_flushes(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) -> tickets.Rows:
-    """Run a statement during tests, whose runner truncates all tables at any moment and in any order.
-
-    A site does without this transaction: a process that is paused before its COMMIT would keep tickets from the others.
-    """
-    run_on(wrapper, tickets.statements.BEGIN)
-    run_on(wrapper, tickets.statements.LOCK_BOTH_TABLES)
-    rows = run_on(wrapper, statement, *parameters)
-    run_on(wrapper, "COMMIT")
-    return rows
-
-
 class _OwnConnection:
     """A connection beside those that Django manages."""
 
@@ -158,6 +146,8 @@ class _OwnConnection:
             self._wrapper = connections[self._source.alias].copy()
             self._wrapper.settings_dict["AUTOCOMMIT"] = True
             self._wrapper.settings_dict["OPTIONS"].pop("pool", None)  # it would keep a place in the pool
+            for name in ("server_side_binding", "cursor_factory"):  # they may refuse several statements in one text
+                self._wrapper.settings_dict["OPTIONS"].pop(name, None)
             self._wrapper.connect()
             self._run: tickets.RunStatement = functools.partial(run_on, self._wrapper)
             if self._source.is_postgresql:
@@ -165,8 +155,6 @@ class _OwnConnection:
         if not _is_testing():
             return self._run(statement, *parameters)
         try:
-            if self._source.is_postgresql and statement in tickets.statements.OF_BOTH_TABLES:
-                return _run_beside_flushes(self._wrapper, statement, *parameters)
             return self._run(statement, *parameters)
         finally:
             self.close()  # PostgreSQL neither drops nor clones a database that has connections

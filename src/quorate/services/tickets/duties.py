@@ -87,8 +87,9 @@ def reaches_tables(source: TicketSource, run: RunStatement, *, for_writing: bool
 
 
 def sqlstate_of(error: BaseException) -> str | None:
-    """Return the code of the driver's error that Django or SQLAlchemy has wrapped."""
-    return getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None)
+    """Return the code of a driver's error, which Django or SQLAlchemy may have wrapped."""
+    cause = error.__cause__ or error
+    return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
 
 
 @dataclass(kw_only=True, slots=True)

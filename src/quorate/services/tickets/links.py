@@ -11,30 +11,49 @@ from typing import Any, Final, TypeAlias
 
 from quorate.client import abandon, binding
 from quorate.services.tickets import statements
+from quorate.services.tickets.duties import sqlstate_of
 from quorate.services.tickets.sources import Rows, RunStatement, SourceError, TicketSource
 
 _Requests: TypeAlias = queue.SimpleQueue[tuple[Callable[[], object], asyncio.Future[Any]] | None]
 
 _LIMIT_S: Final = 5.0
 _LIMIT_S_MAX: Final = 80.0
+_LOCK_NOT_AVAILABLE: Final = "55P03"
+_LOCK_ROUND_COUNT: Final = 3
 
 
 def in_read_committed(run: RunStatement, *, needs_transactions: bool = False) -> RunStatement:
     """Return what runs statements on a new connection to PostgreSQL, whatever the defaults of its role are.
 
     At a higher level, sweeps would fail for each other, and make the transactions of the application fail.
+
+    `run` must send a text with several statements as one message, and return the rows of the last. They are then one
+    transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
     """
     is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
 
-    def run_alone(statement: str, *parameters: object) -> Rows:
+    def run_after(locks: list[str], statement: str, *parameters: object) -> Rows:
         if is_plain and statement not in statements.SLOW:
-            return run(statement, *parameters)
-        run(statements.BEGIN)
+            return run("; ".join([*locks, statement]), *parameters)
+        run("; ".join([statements.BEGIN, *locks]))
         if statement in statements.SLOW:
             run("SET LOCAL statement_timeout = 0")
         rows = run(statement, *parameters)
         run("COMMIT")
         return rows
+
+    def run_alone(statement: str, *parameters: object) -> Rows:
+        if statement not in statements.OF_BOTH_TABLES:
+            return run_after([], statement, *parameters)
+        for locks in statements.LOCKS_OF_BOTH * _LOCK_ROUND_COUNT:
+            try:
+                return run_after([locks], statement, *parameters)
+            except Exception as error:
+                if sqlstate_of(error) != _LOCK_NOT_AVAILABLE:
+                    raise
+            if not is_plain:
+                run("ROLLBACK")
+        raise SourceError("other transactions keep locking the tables of tickets")
 
     return run_alone
 

@@ -143,14 +143,19 @@ class Outbox:
         """Write the tickets that wait."""
         tickets = self.waiting
         self.waiting = []
+        statement = statements.INSERT
+        row_text = statements.INSERTED_ROW
+        if any(ticket.line for ticket in tickets):
+            statement = statements.INSERT_IN_LINE
+            row_text = statements.ROW_IN_LINE
         rows: list[tuple[object, ...]] = []
         size_bytes = 0
         for count, ticket in enumerate(tickets, 1):
-            rows.append((ticket.id, ticket.line, encode_call(ticket.call), ticket.payload))
+            rows.append((len(rows) + 1, ticket.id, ticket.line, encode_call(ticket.call), ticket.payload))
             size_bytes += len(ticket.payload)
             if count == len(tickets) or len(rows) == statements.PAGE_COUNT or size_bytes >= _INSERT_BYTES_MAX:
-                values = ", ".join([statements.INSERTED_ROW] * len(rows))
-                run(statements.INSERT + values, *(value for row in rows for value in row))
+                values = ", ".join([row_text] * len(rows))
+                run(statement + values, *(value for row in rows for value in row))
                 rows = []
                 size_bytes = 0
         self._latest = tickets

@@ -42,8 +42,18 @@ PROBE: Final = """SELECT to_regclass('quorate_tickets') IS NOT NULL,
 PROBE_SESSION: Final = """SELECT has_table_privilege(to_regclass('quorate_tickets'), 'INSERT')
     AND has_table_privilege(to_regclass('quorate_tickets'), 'SELECT'),
     current_setting('transaction_read_only') = 'on'"""
-INSERT: Final = "INSERT INTO quorate_tickets (id, line, call, payload, state, error, made_at, due_at) VALUES "
-INSERTED_ROW: Final = f"(%s, %s, %s, %s, 'new', '', {_NOW}, {_SOON})"
+INSERT: Final = "INSERT INTO quorate_tickets (number, id, line, call, payload, state, error, made_at, due_at) VALUES "
+_VALUES: Final = f"%s, %s, %s, %s, 'new', '', {_NOW}, {_SOON}"
+# Numbers only order tickets, and those of concurrent transactions may be equal. They do not come from a sequence,
+# because that would change `lastval()` for the application. A number is the time in ns, plus its place in the insert.
+_NOW_NS: Final = f"CAST(date_part('epoch', {_NOW}) * 1000000 AS bigint) * 1000"
+INSERTED_ROW: Final = f"({_NOW_NS} + %s, {_VALUES})"
+# The order of a line must also hold if the clock was set back, so its numbers follow those of all new tickets.
+# Serializable transactions use the clock alone: with this read, any two of them would conflict.
+INSERT_IN_LINE: Final = f"""WITH latest AS (SELECT coalesce(max(number), {_NOW_NS}) AS number FROM quorate_tickets
+    WHERE state = 'new' AND number > {_NOW_NS} AND current_setting('transaction_isolation') <> 'serializable')
+    {INSERT}"""
+ROW_IN_LINE: Final = f"((SELECT number FROM latest) + %s, {_VALUES})"
 READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
 
 # For the binding.
@@ -63,17 +73,17 @@ BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
 READ: Final = f"SELECT {_COLUMNS} FROM quorate_tickets WHERE id = {_ANY}"
 READ_LINES: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets
     WHERE state = 'new' AND line > '' AND line = {_ANY} AND number <= %s ORDER BY number LIMIT {PAGE_COUNT}"""
-_DUE: Final = f"""ANY (ARRAY(SELECT number FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
+_DUE: Final = f"""ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
-TAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE number = {_DUE} RETURNING {_COLUMNS}"
-DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE number = {_DUE} RETURNING id, call"
+TAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE id = {_DUE} RETURNING {_COLUMNS}"
+DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE id = {_DUE} RETURNING id, call"
 # A ticket that another relay is changing is left to it. So two of them never deadlock.
-_FREE: Final = f"ANY (ARRAY(SELECT number FROM quorate_tickets WHERE id = {_ANY} FOR UPDATE SKIP LOCKED))"
-CHANGE: Final = (
-    f"UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER} WHERE state = %s AND number = {_FREE}"
-)
+_FREE: Final = f"ANY (ARRAY(SELECT id FROM quorate_tickets WHERE id = {_ANY} FOR UPDATE SKIP LOCKED))"
+# With `state = %s` and outdated statistics, PostgreSQL would read the index of all tickets in that state.
+CHANGE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER}
+    WHERE state IS NOT DISTINCT FROM %s AND id = {_FREE}"""
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
-    WHERE number = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
+    WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 TAKE_RECEIPTS: Final = f"""UPDATE quorate_receipts SET due_at = {_LATER} WHERE key = ANY (ARRAY(
     SELECT key FROM quorate_receipts WHERE due_at <= {_NOW} ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))
@@ -111,12 +121,8 @@ OF_BOTH_TABLES: Final = frozenset(
     [READ, READ_LINES, TAKE_DUE, DELETE_DONE, TAKE_RECEIPTS, LOOK_UP, COUNT_EVIDENCE, CLOSE_TICKET, CLOSE_TICKETS]
 )
 """They hold one table while they wait for the other, so they can deadlock with a TRUNCATE of both."""
-LOCK_BOTH_TABLES: Final = """DO $$ BEGIN LOOP
-    BEGIN
-        LOCK TABLE quorate_tickets, quorate_receipts IN ACCESS SHARE MODE NOWAIT;
-        RETURN;
-    EXCEPTION WHEN lock_not_available THEN
-        PERFORM pg_sleep(0.01);
-    END;
-END LOOP; END $$"""
-"""It holds neither table while it waits."""
+LOCKS_OF_BOTH: Final = (
+    "LOCK quorate_tickets IN ACCESS SHARE MODE; LOCK quorate_receipts IN ACCESS SHARE MODE NOWAIT",
+    "LOCK quorate_receipts IN ACCESS SHARE MODE; LOCK quorate_tickets IN ACCESS SHARE MODE NOWAIT",
+)
+"""Neither holds a table while it waits. Each waits for the table at which the other one fails."""

@@ -74,10 +74,11 @@ class TicketVisit:
     async def run(self, statement: str, parameter: object) -> int:
         """Visit the rows of a statement, and the new tickets before them in their lines. Return the number of rows."""
         rows = await self._link.fetch(statement, parameter)
-        in_lines = {number: line for number, _, state, line, *_ in rows if line and state == TicketState.NEW}
-        await self._visit([row for row in rows if row[0] not in in_lines])
+        in_lines = {ticket_id: line for _, ticket_id, state, line, *_ in rows if line and state == TicketState.NEW}
+        await self._visit([row for row in rows if row[1] not in in_lines])
         while lines := sorted(set(in_lines.values()) - self._held_lines.keys()):
-            page = await self._link.fetch(statements.READ_LINES, lines, max(in_lines))
+            last_number = max(number for number, ticket_id, *_ in rows if ticket_id in in_lines)
+            page = await self._link.fetch(statements.READ_LINES, lines, last_number)
             await self._visit(page)
             if len(page) < statements.PAGE_COUNT:
                 break

@@ -31,8 +31,8 @@ def ticket_tables(metadata: sa.MetaData) -> None:
     table(
         "quorate_tickets",
         metadata,
-        column("number", sa.BigInteger, sa.Identity(), primary_key=True),
-        column("id", sa.String(22)),
+        column("number", sa.BigInteger),
+        column("id", sa.String(22), primary_key=True),
         column("line", sa.String(32)),
         column("call", sa.LargeBinary),
         column("payload", sa.LargeBinary),
@@ -40,7 +40,6 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         column("error", sa.Text),
         column("made_at", sa.DateTime(timezone=True)),
         column("due_at", sa.DateTime(timezone=True)),
-        sa.UniqueConstraint("id", name="quorate_tickets_id"),
         sa.Index("quorate_tickets_due", "state", "due_at"),
         sa.Index("quorate_tickets_new", "number", postgresql_where=sa.text("state = 'new'")),
         sa.Index("quorate_tickets_line", "line", "number", postgresql_where=sa.text("state = 'new' AND line > ''")),
@@ -131,6 +130,23 @@ class EngineSource(tickets.TicketSource):
         return tickets.ThreadLink(own.run, own.close)
 
 
+def _run_in_psycopg(connection: Any, text: str, parameters: tuple[object, ...]) -> tickets.Rows:
+    """Return the rows of the last statement of a text. Only client cursors allow several, and they prepare none."""
+    import psycopg
+
+    is_async = isinstance(connection, psycopg.AsyncConnection)
+    cursor: Any
+    if is_async:
+        cursor = await_only(psycopg.AsyncClientCursor(connection).execute(text, parameters))
+    else:
+        cursor = psycopg.ClientCursor(connection).execute(text, parameters)
+    while cursor.nextset():
+        pass
+    if not cursor.description:
+        return []
+    return list(await_only(cursor.fetchall()) if is_async else cursor.fetchall())
+
+
 class _UnpooledConnection:
     """A connection beside the pool, which the handlers may exhaust, and which may belong to another event loop."""
 
@@ -150,18 +166,18 @@ class _UnpooledConnection:
         adapted = self._connection.dbapi_connection
         engine.dialect.set_isolation_level(adapted, "AUTOCOMMIT")
         # Behind PgBouncer, a prepared statement must not outlast its transaction. asyncpg prepares each one.
-        if engine.driver == "psycopg":
-            self._connection.driver_connection.prepare_threshold = None
-        elif engine.driver == "asyncpg":
+        if engine.driver == "asyncpg":
             internals.keep_no_statements(adapted)
         self._run: tickets.RunStatement = self._execute
         if engine.driver in _DRIVERS:
             self._run = tickets.in_read_committed(self._execute, needs_transactions=engine.driver == "asyncpg")
 
     def _execute(self, statement: str, *parameters: object) -> tickets.Rows:
-        if self._engine.driver == "asyncpg" and statement in (tickets.statements.BEGIN, "COMMIT"):
+        if self._engine.driver == "asyncpg" and statement.startswith(("BEGIN", "COMMIT", "ROLLBACK")):
             await_only(self._connection.driver_connection.execute(statement))  # which is not prepared
             return []
+        if self._engine.driver == "psycopg":
+            return _run_in_psycopg(self._connection.driver_connection, statement, parameters)
         with contextlib.closing(self._connection.cursor()) as cursor:
             cursor.execute(in_style(self._engine.dialect, statement), parameters)
             return list(cursor.fetchall()) if cursor.description else []

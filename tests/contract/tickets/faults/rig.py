@@ -177,8 +177,8 @@ class Rig:
 
     def settle(self):
         """Wait until nothing can write another row. An offered ticket is checked now, and not when it is twice as old."""
-        hurry = """UPDATE quorate_tickets SET due_at = now() WHERE number IN
-            (SELECT number FROM quorate_tickets WHERE state = 'offered' FOR UPDATE SKIP LOCKED)"""
+        hurry = """UPDATE quorate_tickets SET due_at = now() WHERE id IN
+            (SELECT id FROM quorate_tickets WHERE state = 'offered' FOR UPDATE SKIP LOCKED)"""
 
         def is_settled():
             self.sql(hurry)

@@ -3,7 +3,6 @@
 import itertools
 import unittest
 
-import django
 from cases import finished, setUpModule  # noqa: F401  (it starts the workers)
 from django.db import transaction
 from shop import note, plain, sql, task
@@ -46,14 +45,9 @@ class Sessions(unittest.TestCase):
     def test_lastval_is_never_the_number_of_a_ticket(self):
         sql("SELECT setval('notes_id_seq', 1000000)")
         actions = {"note": lambda: note("a"), "task": lambda: plain.enqueue("b"), "read": lambda: sql("SELECT 1")}
-        refused = set()
         for steps in itertools.product(actions, repeat=2):
             with transaction.atomic():
                 for step in ("note", *steps):
                     actions[step]()
-                try:
-                    assert sql("SELECT lastval() - currval('notes_id_seq')") == [0], steps
-                except django.db.NotSupportedError:
-                    refused.add(steps)
+                assert sql("SELECT lastval() - currval('notes_id_seq')") == [0], steps
                 transaction.set_rollback(True)
-        assert refused == {("task", "read")}

@@ -44,7 +44,5 @@ class WithCommits(TransactionTestCase):
 
 def is_another_waiting(cursor):
     cursor.execute("SELECT pg_sleep(0.01), pg_stat_clear_snapshot()")
-    cursor.execute(
-        "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event IN ('relation', 'PgSleep')"
-    )
+    cursor.execute("SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'")
     return cursor.rowcount > 0

@@ -179,7 +179,8 @@ class Links:
                 point.is_in_transaction = link.is_in_transaction
 
         def run() -> T:
-            if whole.names & _CLOCKS and whole.names & {"select", "<", ">", "<=", ">=", "between"}:
+            may_compare = read.target != _TICKETS and whole.names & {"select", "<", ">", "<=", ">=", "between"}
+            if whole.names & _CLOCKS and may_compare:
                 _wait_for_real_clock()
             account()
             result = self._run(link, point, whole, execute)
