@@ -102,3 +102,16 @@ def test_a_refutation_does_not_need_every_order_of_unrelated_tasks(app, url):
             look.delay()
 
     expect("refuted", race(request, request, runs=12))
+
+
+@pytest.mark.parametrize("backend", search(["django-db", None], quick_count=1))
+def test_a_task_does_not_fail_for_values_that_its_backend_never_encodes(url, sql, backend):
+    app = celery.Celery(broker="memory://", backend=backend, set_as_current=False, fixups=[])
+    app.conf.update(task_serializer="pickle", result_extended=True)
+
+    @app.task(shared=False)
+    def add_all(ids):
+        run(psycopg, url, ADD % min(ids))
+        return None if backend else ids
+
+    expect("held", race(lambda: add_all.delay({1}).id))

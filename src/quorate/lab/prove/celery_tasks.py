@@ -53,6 +53,22 @@ class _Results:
         return self._points.visit(Point("call", "stores the result of a task", Access(writes={f"task {key}"})), run)
 
 
+def _new_backend(app: Any) -> Any:
+    """Return a store of results that fails no task for a value that the configured one would not encode."""
+    kind = pkgutil.resolve_name("celery.backends.cache:CacheBackend")
+    configured = app.conf.result_backend
+    if not configured:
+        return kind(app, backend="memory", serializer="pickle", accept=["pickle"])
+
+    class WithArgumentTexts(kind):  # type: ignore[misc, valid-type]
+        def encode(self, data: dict[str, Any]) -> Any:
+            return super().encode(data | {name: repr(data[name]) for name in ("args", "kwargs") if name in data})
+
+    if str(configured).startswith(("django-db", "django_celery_results.backends.database")):
+        return WithArgumentTexts(app, backend="memory")
+    return kind(app, backend="memory")
+
+
 class CeleryTasks:
     """See the module. Creating it installs the hooks."""
 
@@ -75,7 +91,7 @@ class CeleryTasks:
 
     def _backend_of(self, app: Any) -> object:
         if app not in self._backends:
-            backend = pkgutil.resolve_name("celery.backends.cache:CacheBackend")(app, backend="memory")
+            backend = _new_backend(app)
             backend.client = self._results
             self._backends[app] = backend
         return self._backends[app]
