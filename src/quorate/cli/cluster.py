@@ -129,6 +129,8 @@ def _versions(infos: list[dict[str, Any]]) -> str:
         state = f"format {current}{', the upgrade is not finalized' if newest > current else ''}"
         if info["role"] in ("witness", "edge"):  # they apply no entries, so their own format never rises
             state = f"supports format {newest}"
+        if any(other.get("format", 1) > newest for other in infos):
+            state += ", too old for this cluster: it takes no part until you upgrade it"
         nodes.setdefault((_RELEASES.get((version, newest), version), state), []).append(str(info["node"]))
     lines = (f"version {version} (node {' '.join(ids)}); {state}" for (version, state), ids in sorted(nodes.items()))
     return "\n".join(lines)
