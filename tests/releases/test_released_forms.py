@@ -4,6 +4,7 @@ import sqlite3
 
 import pytest
 
+from quorate.cli.cluster import _versions
 from quorate.sqlcore import formats
 from quorate.sqlvalues import SIGNATURES
 from tests.contract.conftest import make_cluster  # noqa: F401  (a fixture)
@@ -136,3 +137,21 @@ def test_the_sort_orders_of_an_enum_need_no_new_format(make_cluster):
     assert run(ROOT, "b") == "[('a', 1.0), ('b', 1.5), ('z', 2.0)]"
     run(source_tree(FOURTH), "c")
     assert run(ROOT, "d") == "[('a', 1.0), ('b', 2.0), ('c', 3.0), ('d', 3.5), ('z', 4.0)]"
+
+
+def test_the_status_names_an_old_node_that_has_returned_after_the_upgrade():
+    infos = [{"node": n, "role": "follower", "version": f"0.{n - 1}.0", "format": n, "format_max": n} for n in (4, 5)]
+    assert ["too old" in line for line in _versions(infos).splitlines()] == [True, False]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_current_directory_does_not_hide_the_project_from_its_worker(tmp_path):
+    (tmp_path / "shop.py").write_text("raise SystemExit('the wrong shop')")
+    program = f"""import os, sys
+sys.path.insert(0, {str(ROOT / "examples/django_shop")!r})
+os.environ.update(DJANGO_SETTINGS_MODULE="shop.settings", SHOP_DATABASE="quorate:///shop?directory={tmp_path}/data")
+from quorate.workers.worker_process import _load
+_load("quorate.django.worker:app")
+print(sys.modules["shop"].__file__)"""
+    assert b"django_shop" in run_python(ROOT, "-P", "-c", program, cwd=tmp_path)

@@ -47,7 +47,8 @@ class _ImportFailed(Exception):
 
 def _load(target: str) -> App:
     module_name, _, path = target.partition(":")
-    sys.path.insert(0, os.getcwd())
+    # The worker of Django has the path of manage.py, whose packages the current directory must not hide.
+    sys.path.insert(len(sys.path) if module_name == "quorate.django.worker" else 0, os.getcwd())
     try:
         found = importlib.import_module(module_name)
     except Exception as cause:
