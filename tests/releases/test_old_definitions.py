@@ -26,6 +26,11 @@ INSERT INTO u VALUES (1, '{"k": "a", "n": 1}', 2.675), (2, '{"k": {"b": 1, "a": 
 TYPED = """
 CREATE TABLE a (x int, id int); CREATE TABLE b (id int, y int); CREATE TABLE c (z int); CREATE TABLE d (id int, w int);
 INSERT INTO a VALUES (10, 1); INSERT INTO b VALUES (1, 20); INSERT INTO c VALUES (30); INSERT INTO d VALUES (2, 40);
+CREATE EXTENSION pg_trgm; CREATE TABLE seen (id int, at timestamptz); INSERT INTO seen VALUES (1, '2020-01-01 20:00Z');
+CREATE VIEW stale AS SELECT extract(day FROM at) AS day, similarity('a', 'a') AS s FROM seen JOIN b USING (id);
+CREATE VIEW mistaken AS SELECT extract(day FROM at) AS day, 1 AS s FROM seen JOIN a USING (id);
+CREATE VIEW caught AS SELECT (SELECT extract(day FROM at) FROM seen WHERE id < x) AS day, 1 AS s FROM a;
+ALTER TABLE seen RENAME id TO x;
 CREATE VIEW plain AS SELECT * FROM a JOIN b USING (id);
 CREATE VIEW moved AS SELECT * FROM c, a JOIN b USING (id);
 CREATE VIEW around AS SELECT * FROM moved;
@@ -119,3 +124,12 @@ def test_an_old_column_with_the_order_of_bytes_still_knows_all_letters(sql):
     assert sql.execute("SELECT c FROM code WHERE lower(c) = 'é'").fetchall() == [("É",)]
     sql.execute('ALTER TABLE code ALTER c TYPE text COLLATE "C"')
     assert sql.execute("INSERT INTO code VALUES ('é') RETURNING upper(c)").fetchall() == [("é",)]
+
+
+@pytest.mark.parametrize("view", ["stale", "mistaken", "caught"])
+def test_a_view_whose_source_has_missed_a_rename_answers_as_before_and_ignores_no_zone(sql, view):
+    assert sql.execute(f"SELECT * FROM {view}").fetchall() == [(1, 1)]
+    sql.execute("BEGIN; SET LOCAL TIME ZONE 'Asia/Tokyo'")
+    with pytest.raises(sqlite3.NotSupportedError, match="create the view again"):
+        sql.execute(f"SELECT * FROM {view}")
+    sql.execute("ROLLBACK")

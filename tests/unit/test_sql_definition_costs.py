@@ -195,3 +195,10 @@ def test_sqlite_does_not_parse_the_schema_that_it_has_committed(sql):
     sql.engine.set_progress_handler(lambda: steps.append(1) or False, 1, id="test")
     assert sql.engine.execute("SELECT * FROM u").fetchall() == []
     assert len(steps) < 60
+
+
+def test_a_rename_that_a_view_cannot_follow_is_refused(sql):
+    sql.execute("CREATE VIEW v AS SELECT t2.n FROM t1, t2 JOIN t3 USING (id); INSERT INTO t4 (n) VALUES (1)")
+    with pytest.raises(sqlite3.NotSupportedError, match="drop the view"):
+        sql.execute("ALTER TABLE t2 RENAME n TO m")
+    assert sql.execute("ALTER TABLE t4 DROP n; SELECT * FROM v").fetchall() == []

@@ -14,13 +14,14 @@ from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-SCHEMA = """
+SCHEMA = """SET TIME ZONE 'Asia/Tokyo';
 CREATE TABLE a (id serial PRIMARY KEY, n int DEFAULT 1 CHECK (n > 0), tags int[] DEFAULT '{1}', up int REFERENCES a);
 CREATE TABLE b (id serial PRIMARY KEY, n int DEFAULT 2, up int DEFAULT 1 REFERENCES a ON DELETE CASCADE);
 CREATE TABLE c (id serial, n int DEFAULT 3, up int DEFAULT 2 REFERENCES a ON DELETE SET NULL, PRIMARY KEY (id, n));
 CREATE TABLE d (id serial PRIMARY KEY, n int DEFAULT 4, up int REFERENCES b ON DELETE CASCADE);
 CREATE INDEX ON a USING gin (tags);
 CREATE VIEW v AS SELECT a.n, b.n AS m FROM a JOIN b ON b.up = a.id; CREATE VIEW w AS SELECT m FROM v;
+CREATE VIEW one AS SELECT 1 AS n; CREATE VIEW nested AS SELECT y.n FROM one x, one y JOIN one z USING (n);
 INSERT INTO a (n) VALUES (5), (6), (7); INSERT INTO b (up) VALUES (1), (3); INSERT INTO c (n) VALUES (8)"""
 FORMS = """ALTER TABLE {table} RENAME TO {new}
 ALTER TABLE {table} RENAME {column} TO {new}
@@ -29,7 +30,7 @@ ALTER TABLE {table} ADD {new} int DEFAULT {number}
 ALTER TABLE {table} ADD {new} int REFERENCES {other} ON DELETE CASCADE
 ALTER TABLE {table} ADD {new} int DEFAULT 5; ALTER TABLE {table} ALTER {new} TYPE bigint USING {key} + {number}
 ALTER TABLE {table} ALTER {column} SET DEFAULT {number}
-ALTER TABLE {table} ADD CHECK ({column} < 90) NOT VALID
+ALTER TABLE {table} ADD CHECK ({column} < 900) NOT VALID
 ALTER TABLE {table} ADD UNIQUE ({column}, {key})
 ALTER TABLE {table} DROP {column}
 CREATE INDEX i ON {table} (({column} + 1)) WHERE {key} > 1; ALTER INDEX i RENAME TO {new}
@@ -38,6 +39,10 @@ BEGIN; ALTER TABLE {table} RENAME {column} TO gone; ALTER TABLE {table} RENAME T
 COMMENT ON TABLE {table} IS 'x'
 INSERT INTO {table} ({key}) VALUES ({step} + 100)
 DELETE FROM {table} WHERE {key} % 3 = {number}""".splitlines()
+# The date makes each query compile the source of the view, in which the rename gives a name a second meaning.
+FORMS.append("""ALTER TABLE {other} ADD {new} int DEFAULT 77;
+CREATE VIEW v{step} AS SELECT (SELECT max({new} + x.{column}) FROM {table} x) AS m, current_date > '2020-01-01' AS late
+FROM {other}; ALTER TABLE {table} RENAME {column} TO {new}""")
 RELATIONS = """SELECT quote_ident(relname) FROM pg_class
     WHERE relnamespace = 'public'::regnamespace AND relkind::text = ANY (%s) ORDER BY oid"""
 COLUMNS = """SELECT quote_ident(attname) FROM pg_attribute

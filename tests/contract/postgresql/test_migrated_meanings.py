@@ -79,4 +79,36 @@ def test_a_view_never_reads_a_later_column(postgresql, rest):
         SELECT * FROM v"""
     with empty_pair(postgresql) as pair:
         assert differences(pair, script) == []
-        assert outcome(pair[0], "SET TIME ZONE 'Asia/Tokyo'; SELECT * FROM v") == "error 0A000"
+        assert differences(pair, "SET TIME ZONE 'Asia/Tokyo'\nSELECT * FROM v") == []
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ADD word text DEFAULT 'late'",
+        "RENAME room TO word",
+        "RENAME spare TO word",
+        "RENAME id TO k",
+        "RENAME id TO at",
+    ],
+)
+def test_a_view_keeps_its_columns_and_follows_the_zone_when_a_name_gets_another_meaning(postgresql, change):
+    queries = [
+        "word, room FROM a JOIN b USING (id)",
+        "* FROM a NATURAL JOIN b",
+        "(SELECT word || room FROM b x WHERE x.id = a.id) AS two FROM a",
+        "word, nextval('s') FROM a, b WHERE length(room) >= ALL (SELECT 1)",
+        "word, count(room) FROM a JOIN b USING (id) GROUP BY a.id",
+    ]
+    views = ";".join(f"CREATE VIEW v{n} AS SELECT at::date AS day, {one}" for n, one in enumerate(queries))
+    reads = "\n".join(f"SELECT to_jsonb(v) - 'at' FROM v{n} v WHERE day > '2000-01-01'" for n in range(len(queries)))
+    script = f"""SET TIME ZONE UTC; CREATE SEQUENCE s; CREATE TABLE a (id int PRIMARY KEY, word text, at timestamptz)
+        INSERT INTO a VALUES (1, 'a', '2020-01-01 20:00Z'); CREATE TABLE b AS SELECT 's' AS spare, 1 AS id, 'r' AS room
+        {views}; ALTER TABLE b {change}
+        {reads}
+        SET TIME ZONE 'Asia/Tokyo'
+        {reads}
+        ALTER TABLE b RENAME TO c
+        {reads}"""
+    with empty_pair(postgresql) as pair:
+        assert differences(pair, script) == []

@@ -19,7 +19,6 @@ from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.stored_views import (
     depends_on_session,
     is_as_stored,
-    refuse_captured_names,
     tables_as_created,
     zone_of_literals,
 )
@@ -252,7 +251,6 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
         return None
     tables = None
     if needs_source:
-        refuse_captured_names(view, unit)
         tables = tables_as_created(view, unit)
     rows = _view_rows(item, view, scope, tables)
     if len(rows.columns) != len(view.columns):  # its * has got more columns

@@ -10,6 +10,7 @@ from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sqlcore import Tokens
 
 
@@ -62,7 +63,28 @@ def tables_as_created(view: Relation, outer: Unit) -> Relations | None:
     """Return the `EarlierTables` of a view, unless its stored text has left out a column that its source names."""
     assert outer.relations is not None, "the view was found there"
     tables = EarlierTables(outer.relations, view.definition)
-    return tables if _text_now(view, Unit(tables, outer.compile_term, outer.compile_query)) else None
+    text = _text_now(view, Unit(tables, outer.compile_term, outer.compile_query))
+    if text is None:
+        return None
+    if _takes_other_column(text, view.definition):
+        raise _missed_rename(view)
+    return tables
+
+
+def _takes_other_column(text: str, definition: str) -> bool:
+    """Return whether a text has replaced a column of a stored definition by a namesake, or by one of its table."""
+    own = _columns_in(Tokens(text))
+    stored = _columns_in(Tokens(definition))
+    known = {table for table, _ in stored}
+    gained = [(table, name) for table, name in own - stored if table in known]
+    # Subqueries number their columns.
+    lost = [(table, name) for table, name in stored.keys() - own.keys() if not name.startswith("_")]
+    return any(table == other or name == new for table, name in lost for other, new in gained)
+
+
+def _missed_rename(view: Relation) -> sqlite3.Error:
+    what = f'this use of the view "{view.name}", whose source has not followed a rename,'
+    return unsupported(what, "create the view again")
 
 
 def is_as_stored(view: Relation, outer: Unit) -> bool:
@@ -90,7 +112,7 @@ def refuse_captured_names(view: Relation, outer: Unit) -> None:
 def depends_on_session(view: Relation, outer: Unit) -> bool:
     """Return whether the stored text may have another time zone, or other thresholds of trigrams, than the session."""
     words = Tokens(view.definition).words if view.query else []
-    if any(word.endswith("_similarity") for word in words):
+    if any(word.endswith("_similarity") for word in words) and TRIGRAM_TESTS.keys() & Parser(view.query).words:
         return True
     if any(word.startswith("pg_zone_") for word in words):
         return not is_as_stored(view, outer)
@@ -99,7 +121,19 @@ def depends_on_session(view: Relation, outer: Unit) -> bool:
     unit = Unit(tables_as_created(view, outer) or outer.relations, outer.compile_term, outer.compile_query)
     with in_zone(""):
         in_utc = _text_now(view, unit)
+    if in_utc is None and _has_lost_names(view, unit):
+        raise _missed_rename(view)
     return _text_now(view, unit) != in_utc
+
+
+def _has_lost_names(view: Relation, unit: Unit) -> bool:
+    """The release f88801c7 left a source as it was if a renamed column was in USING, or got an ambiguous name."""
+    try:
+        Scope(unit).rows(Parser(view.query).query())
+    except sqlite3.Error as error:
+        is_about_column = getattr(error, "sqlstate", "") in ("42702", "42703")
+        return is_about_column and not any(one.hides_another for one in unit.tables)
+    return False
 
 
 def zone_of_literals(definition: str) -> str:

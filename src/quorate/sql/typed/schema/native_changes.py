@@ -15,6 +15,7 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import Editor, current_notes
 from quorate.sql.typed.schema.index_texts import names_in
 from quorate.sql.typed.schema.recreation import create_entry
+from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import SchemaEntry, SchemaListing, folded, quoted
 from quorate.sqlvalues import library
 
@@ -33,7 +34,7 @@ def rename_table(editor: Editor, old: str, new: str) -> None:
     if edits := _maybe_edits(editor, statement, old, children):
         editor.edit(edits)
     else:
-        editor.run(statement)
+        _run_on_whole_schema(editor, statement, old)
 
 
 def set_aside(editor: Editor, old: str, new: str) -> None:
@@ -57,7 +58,7 @@ def rename_column(editor: Editor, table: str, old: str, new: str) -> None:
             edits[originals[renamed]] = settled
         editor.edit(edits)
     else:
-        editor.run(statement)
+        _run_on_whole_schema(editor, statement, table)
         editor.settle(table)
 
 
@@ -67,7 +68,20 @@ def drop_field(editor: Editor, table: str, column: str) -> None:
     if not editor.has_row(table) and (edits := _maybe_edits(editor, statement, table, ())):
         editor.edit(edits)
     else:
+        _run_on_whole_schema(editor, statement, table)
+
+
+def _run_on_whole_schema(editor: Editor, statement: str, table: str) -> None:
+    """SQLite fails if it cannot follow the names of any view, as in `FROM a, b JOIN c`. Only related ones count."""
+    try:
         editor.run(statement)
+    except apsw.SQLError as error:
+        if not str(error).startswith("error in view"):
+            raise
+        if _edits_among(_related_entries(editor.catalog, table, ()), statement) is None:
+            what = f'this change of "{table}", which a view cannot follow ({error}),'
+            raise unsupported(what, "drop the view, and create it again afterwards") from None
+        editor.run_with(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, statement)  # SQLite then leaves such views alone
 
 
 def _related_entries(catalog: Catalog, table: str, children: Iterable[str]) -> list[SchemaEntry]:
@@ -95,7 +109,12 @@ def _maybe_edits(
     """Return the entries that a statement would replace, each with its successor."""
     if not editor.avoids_parses or editor.engine.config(_LEGACY, -1):
         return None
-    entries = _related_entries(editor.catalog, table, children)
+    return _edits_among(_related_entries(editor.catalog, table, children), statement, is_legacy=is_legacy)
+
+
+def _edits_among(
+    entries: list[SchemaEntry], statement: str, *, is_legacy: bool = False
+) -> dict[SchemaEntry, SchemaEntry] | None:
     if any(one.kind == "table" and not one.root_page for one in entries):  # a virtual table has its own rules
         return None
     with contextlib.closing(apsw.Connection(":memory:")) as scratch:

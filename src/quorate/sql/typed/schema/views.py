@@ -424,9 +424,12 @@ def _closest(editor: Editor, entry: SchemaEntry, choices: Iterable[TableDefiniti
     return by_distance[min(by_distance)] if by_distance else None
 
 
-def _outline(text: str) -> tuple[list[str], list[str]]:
-    """Return the columns and the constants of a compiled text. Those include sort positions and keys of JSON."""
-    return _read_names(text), [word for word in Tokens(text).words if word.isdigit() or word.startswith("'")]
+def _outline(text: str) -> tuple[list[str], list[str], list[str]]:
+    """Return the columns, constants and qualifiers of a compiled text. Constants include positions and keys of JSON."""
+    tokens = Tokens(text)
+    constants = [word for word in tokens.words if word.isdigit() or word.startswith("'")]
+    qualifiers = [tokens.name(place - 1) for place, word in enumerate(tokens.words) if word == "."]
+    return _read_names(text), constants, qualifiers
 
 
 def _text_as_created(editor: Editor, entry: SchemaEntry, user: TableDefinition) -> str:
