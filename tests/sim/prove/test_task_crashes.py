@@ -27,7 +27,9 @@ def declared():
 
 class Proofs(TestCase):
     def test_both(self):
-        self.assertIn("market_order: 1 too many", str(crash(lambda: undeclared.enqueue().status)))
+        card = str(crash(lambda: undeclared.enqueue().status))
+        self.assertIn("market_order: 1 too many", card)
+        self.assertRegex(card, "task 1 .* INSERT")
         crash(lambda: declared.enqueue().status).check()
 """
 

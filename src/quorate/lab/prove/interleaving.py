@@ -242,8 +242,9 @@ class Interleaving:
                 if isinstance(result, AssertionError) and not self._plan.fault[0]:
                     self.trace.violation = describe(result)
 
-    def _attempt(self, call: Callable[[], T], attempt: Any, *_: object) -> T:
-        if threading.current_thread() in self._by_thread:
+    def _attempt(self, call: Callable[[], T], attempt: Any, function: object, *_: object) -> T:
+        is_import = getattr(function, "func", function) is self._stage.task_import
+        if is_import or threading.current_thread() in self._by_thread:
             return call()
         with self._acting(f"t{1 + sum(one.name[0] == 't' for one in self._actors)}") as actor:
             work, end = attempt.work, Point("end", "returns")

@@ -68,6 +68,7 @@ class Stage:
         self._apps: dict[Connection, App] = {}
         # The class that runs a task of Django, if the project has such tasks.
         self.task_runner: type | None = None
+        self.task_import: object = None
         logging.disable()
         warnings.simplefilter("ignore")
         sys.stdout = io.StringIO()
@@ -138,6 +139,7 @@ class Stage:
             backend = pkgutil.resolve_name("quorate.django.tasks:QuorateBackend")
             real, backend._put = backend._put, put
             self.task_runner = pkgutil.resolve_name("quorate.django.tasks.runner:_Attempt")
+            self.task_import = pkgutil.resolve_name("quorate.django.tasks.runner:_postpone_if_unknown")
         with contextlib.suppress(Exception):  # otherwise each run would compile the patterns
             _ = get_resolver().reverse_dict
 
