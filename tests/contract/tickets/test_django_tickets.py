@@ -12,6 +12,7 @@ import quorate.sync
 from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import Project, wait_until
 from tests.releases.trees import FOURTH, environment_of, source_tree
+from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -165,3 +166,19 @@ def test_tickets_are_counted_while_the_cluster_is_down(site):
 
     assert "tickets in DATABASES['default']: 2\n2 new, the oldest made" in output
     assert "no node answers" in output
+
+
+@pytest.mark.parametrize("ending", search(["urlpatterns = []", "import only_on_the_site"], quick_count=1))
+def test_a_worker_has_the_receivers_that_views_connect(site, tmp_path, ending):
+    (tmp_path / "with_urls.py").write_text("from settings import *\nROOT_URLCONF = 'urls'")
+    (tmp_path / "urls.py").write_text(
+        "from quorate.django.tasks.framework import signals\nfrom shop import note\n"
+        f"signals.task_started.connect(lambda **_: note('received'), weak=False)\n{ending}"
+    )
+    site.cluster.start()
+    site.shell(f"{MIGRATE}plain.enqueue('task')")
+
+    with site.start("django", "quorate_worker", "--skip-checks", "--settings=with_urls", f"--pythonpath={tmp_path}"):
+        wait_until(lambda: "task" in site.notes())
+
+    assert site.notes() == ["received", "task"]
