@@ -3,7 +3,8 @@
 import random
 import re
 
-from tests.contract.interleavings.differences import WAITS, Comparison
+from tests.contract.interleavings.differences import OTHER_ERROR, WAITS, Comparison, statements
+from tests.contract.interleavings.postgres import OTHER_WAITER
 from tests.contract.interleavings.scenarios import READ_COMMITTED, Scenario, filled, interleaved
 
 FUNCTION = "CREATE OR REPLACE FUNCTION {}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {}; RETURN NEW; END'".format
@@ -89,8 +90,8 @@ TOPICS = {
         [ADD, IMPORT],
     ),
 }
-DEFINITION = "CREATE|ALTER|DROP|TRUNCATE"
-UNLOCKED_SEQUENCE, WHOLE_TABLE = "unlocked sequence", "whole table"
+UNLOCKED_SEQUENCE = "unlocked sequence"
+WHOLE_TABLE = "whole table"
 
 
 class Migration(Scenario):
@@ -115,7 +116,7 @@ def generate(seed):
 
 
 class MigrationComparison(Comparison):
-    """It also knows two differences that docs/sql/transactions.md states."""
+    """It also knows the differences that the manual states for definitions."""
 
     def kind_for(self, session, ours, theirs):
         migration = [move.text for move in self.ours[: self.at + 1] if move.session == 0]
@@ -123,4 +124,10 @@ class MigrationComparison(Comparison):
             return UNLOCKED_SEQUENCE
         if session != 0 and ours == WAITS and re.search("TRUNCATE.*FOR UPDATE", " ".join(migration)):
             return WHOLE_TABLE
+        if (ours, theirs) == ("42P01", "XX000"):  # the sequence was dropped during the wait
+            return OTHER_ERROR
+        # The inserter of a child passes a migration that is still waiting for the writers of the parent.
+        is_queued = len(statements(self.ours[: self.at + 1], 0)) < len(migration)
+        if is_queued and (ours, theirs) == (1, WAITS) and "INTO visits" in self.ours[self.at].text:
+            return OTHER_WAITER
         return super().kind_for(session, ours, theirs)

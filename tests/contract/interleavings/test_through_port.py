@@ -46,24 +46,25 @@ class Player(LocalSession):
 
 
 class Port(Quorate):
-    @staticmethod
-    def outcome_of(player, text):
+    request_for = staticmethod(extended)
+
+    def outcome_of(self, player, text):
         """An error undoes only its statement, by the savepoint that PostgreSQL gets too."""
         if not player.is_open or text.startswith(("SAVEPOINT", "ROLLBACK", "RELEASE", "COMMIT")):
             return player.outcome(query(text))
-        outcome = player.outcome(extended("SAVEPOINT statement") + extended(text) + SYNC)
+        outcome = player.outcome(extended("SAVEPOINT statement") + self.request_for(text) + SYNC)
         if isinstance(outcome, str):
             player.execute("ROLLBACK" if outcome in (FAILURE, DEADLOCK) else "ROLLBACK TO statement")
         return outcome
 
 
-def play_all(scenarios):
+def play_all(scenarios, port=Port):
     def work(clients):
         with contextlib.ExitStack() as stack:
             LocalSession(clients[0]).exchange(query("CREATE DATABASE app"))
             players = [stack.enter_context(contextlib.closing(Player(db, "app"))) for db in clients]
             players[0].execute(POSTGRES_SCHEMA)
-            system = Port(bed, players, stack.enter_context(futures.ThreadPoolExecutor(3)))
+            system = port(bed, players, stack.enter_context(futures.ThreadPoolExecutor(3)))
             return [play(scenario, system) for scenario in scenarios]
 
     async def main():
