@@ -76,7 +76,7 @@ def next_statement(dice, postgresql, step):
     )
 
 
-@pytest.mark.parametrize("seed", search(range(20), quick_count=1))
+@pytest.mark.parametrize("seed", search(range(1, 21), quick_count=1))
 def test_rows_and_definitions_are_right_also_for_the_last_release(postgresql, seed, node, monkeypatch):  # noqa: F811
     dice = random.Random(seed)
     node.start(node.previous)
