@@ -119,7 +119,10 @@ def test_the_deadlock_of_a_migration_does_not_make_another_one_lock_the_database
     impatient.execute("CREATE TABLE new (n int)")
 
 
-@pytest.mark.parametrize("text", ["SAVEPOINT s; CREATE TABLE new (n int); ROLLBACK TO s", "DROP TABLE IF EXISTS new"])
+@pytest.mark.parametrize(
+    "text",
+    ["SAVEPOINT s; CREATE TABLE new (n int); ROLLBACK TO s", "DROP TABLE IF EXISTS new; DROP TYPE IF EXISTS new"],
+)
 def test_a_definition_without_an_effect_leaves_a_transaction_that_locks_rows(typed, text):
     one, _, impatient = typed
     one.execute(f"BEGIN; INSERT INTO sales (shop) VALUES (1); {text}; {ADD}")

@@ -44,7 +44,7 @@ BUGS = {
     "a definition locks all sequences": (key_of_sequence, "key_of_named_row(TABLE, name)", "TABLE", 42),
     "a large commit waits": (RowTransaction._maybe_lock_branch, "if is_for_commit and", "if False and", 242),
     "a failed definition stays a migration": (RowTransaction.roll_back_to, "self.branch is not None or", "", 908),
-    "DROP IF EXISTS begins a migration": (definitions._drop, "may_lack and is_relation", "False", 852),
+    "DROP IF EXISTS begins a migration": (definitions._drop, "not _existing(editor, kind, names, table)", "False", 852),
     "NOWAIT waits": (maybe_lock_rows, "not branch.would_wait_for(tables)", "True", 48),
     "a missing table is read": (Workspace.need, "self.lacks(tables)", "False", 8730),
     "Parse promises columns": (Conversation._on_bind, "if follows_parse", "if False", 36),

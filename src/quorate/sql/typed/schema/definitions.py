@@ -154,23 +154,11 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     if table and (trigger := trigger_definitions.find_trigger(editor, table, names[0])):
         trigger_definitions.remove_trigger(editor, trigger)
         return
-    is_relation = kind != "trigger" and kind not in _NAMED
-    if may_lack and is_relation and editor.tx.level == READ_COMMITTED:  # noqa: SIM102
-        # A lock would make the rest of the transaction a migration. This often comes before CREATE TEMP TABLE.
-        if editor.catalog.by_name.keys().isdisjoint(map(folded, names)):
-            return
+    if may_lack and editor.tx.level == READ_COMMITTED and not _existing(editor, kind, names, table):
+        return  # a lock would make the rest of the transaction a migration, as often before CREATE TEMP TABLE
     if not (is_concurrent and _maybe_spare_writers(editor, names)):
         _lock_owners(editor, names, kind)
-    if kind == "trigger":
-        existing = {
-            folded(one.name)
-            for one in editor.catalog.special
-            if one.kind == kind and folded(table) in ("", folded(one.table))
-        }
-    elif kind in _NAMED:
-        existing = {*map(folded, editor.catalog.named(kind))}
-    else:
-        existing = editor.catalog.by_name.keys() & map(folded, names)
+    existing = _existing(editor, kind, names, table)
     if not may_lack and (missing := [name for name in names if folded(name) not in existing]):
         raise sql_error(
             "42P01" if kind.endswith(("table", "view")) else "42704", f'{kind} "{missing[0]}" does not exist'
@@ -187,6 +175,17 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         for name in names:
             _drop_one(editor, kind, name, cascades=cascades)
+
+
+def _existing(editor: Editor, kind: str, names: list[str], table: str) -> set[str]:
+    """Return those of some names that DROP finds, folded. The table is that of a trigger, if it was given."""
+    wanted = set(map(folded, names))
+    if kind == "trigger":
+        triggers = (one for one in editor.catalog.special if one.kind == kind)
+        return wanted & {folded(one.name) for one in triggers if folded(table) in ("", folded(one.table))}
+    if kind in _NAMED:
+        return wanted.intersection(map(folded, editor.catalog.named(kind)))
+    return editor.catalog.by_name.keys() & wanted
 
 
 def _maybe_spare_writers(editor: Editor, names: list[str]) -> bool:
