@@ -74,6 +74,22 @@ async def test_a_rollback_to_a_savepoint_loses_no_followed_commit(bed):
 
 
 @simulated
+async def test_a_follower_of_a_definition_passes_another_one_after_an_election(bed):
+    holder = await bed.begin(FILL)
+    await bed.begin("CREATE TABLE first (n)", "INSERT INTO first VALUES (7)", "COMMIT")
+    with marks.expect("sql: a long transaction copied definitions"):
+        await holder(ADD(1))
+    migration = await bed.begin("CREATE TABLE second (n)")
+    bed.depose()
+    await asyncio.sleep(5)
+    with marks.expect("sql: a large commit passed an open definition"):
+        await holder(FILL, "COMMIT")
+    assert await migration("COMMIT", "SELECT count(*), n FROM child, first") == [(8, 7)]
+    assert await bed.values() == [1, 0, 0]
+    assert await holder("PRAGMA integrity_check") == [("ok",)]
+
+
+@simulated
 async def test_a_follower_that_has_lost_its_locks_notices_a_conflict(bed):
     await bed.begin("INSERT INTO child VALUES (100, NULL)")  # makes all commits keep their logs
     host, outcome = await bed.elsewhere(f"{FILL}; UPDATE t SET n = 0 WHERE id = 1", "SELECT * FROM t; COMMIT")
