@@ -9,7 +9,7 @@ from quorate.sql.moving.drift import PrintedSchema, describe_drift, owners_with_
 from quorate.sql.moving.server import in_their_spelling
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.schema.texts import chosen_name, shortened
 from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
@@ -57,6 +57,8 @@ class Blueprint:
     populated: list[str] = field(default_factory=list)
     # What has no definition that the other system could try.
     losses: list[str] = field(default_factory=list)
+    # What the other system has only in a similar form.
+    notes: list[str] = field(default_factory=list)
 
     @property
     def names(self) -> set[str]:
@@ -114,34 +116,46 @@ class Blueprint:
     def add_function(self, name: str, text: str, comment: str | None) -> None:
         """Add a function."""
         self.after_tables.append(Definition(f"{name}()", f"function {name}", text))
-        self._add_comment(f"{name}()", f"FUNCTION {quoted(name)}", comment)
+        self.add_comment(f"{name}()", f"FUNCTION {quoted(name)}", comment)
 
     def add_trigger(self, table: str, name: str, text: str, state: str, comment: str | None) -> None:
         """Add a trigger. django-pgtrigger recognizes its own by their comments."""
         self.after_tables.append(Definition(table, f"trigger {name} of {table}", text))
-        self._add_comment(table, f"TRIGGER {quoted(name)} ON {quoted(table)}", comment)
+        self.add_comment(table, f"TRIGGER {quoted(name)} ON {quoted(table)}", comment)
         if state != "O":
             switch = next(one for one, own in SWITCHES.items() if own == state)
             statement = f"ALTER TABLE {quoted(table)} {switch} {quoted(name)}"
             self.after_tables.append(Definition(table, f"state of trigger {name} of {table}", statement))
 
-    def _add_comment(self, owner: str, what: str, text: str | None) -> None:
+    def add_comment(self, owner: str, what: str, text: str | None) -> None:
+        """Add COMMENT ON, if there is a text."""
         if text:
             self.after_tables.append(Definition(owner, f"comment on {what}", f"COMMENT ON {what} IS {literal(text)}"))
 
     def add_table(self, table: TableDefinition) -> None:
         """Add a table with its comments."""
         self.tables[table.name] = table
+        self.add_comments("TABLE", table)
+
+    def add_comments(self, kind: str, table: TableDefinition) -> None:
+        """Add the comments of a table or view and of its columns."""
         comments = {f"COLUMN {quoted(table.name)}.{quoted(one.name)}": one.comment for one in table.columns}
-        for what, text in {f"TABLE {quoted(table.name)}": table.comment, **comments}.items():
-            self._add_comment(table.name, what, text)
+        for what, text in {f"{kind} {quoted(table.name)}": table.comment, **comments}.items():
+            self.add_comment(table.name, what, text)
 
     def positions_in(self, target: "Blueprint") -> Iterator[tuple[tuple[str, str] | None, SequenceRow]]:
         """Yield the sequences of the target with the positions that they have here, each after its column if any."""
-        for name in sorted(self.sequences.keys() & target.sequences.keys()):
-            yield None, self.sequences[name]
-        for column in sorted(self.counters.keys() & target.counters.keys()):
-            yield column, self.counters[column]._replace(name=target.counters[column].name)
+        names = sorted(self.sequences.keys() & target.sequences.keys())
+        columns = sorted(self.counters.keys() & target.counters.keys())
+        found: list[tuple[tuple[str, str] | None, SequenceRow]] = [(None, self.sequences[name]) for name in names]
+        found += [(one, self.counters[one]._replace(name=target.counters[one].name)) for one in columns]
+        # One sequence of the target may stand for several. The furthest position comes last, and so remains.
+        yield from sorted(found, key=lambda pair: _progress(pair[1]))
+
+
+def _progress(row: SequenceRow) -> tuple[int, bool]:
+    distance = row.last if row.increment > 0 else -row.last
+    return distance, bool(row.is_called)
 
 
 def sequence_options(row: SequenceRow) -> str:
@@ -185,6 +199,20 @@ def _table_text(table: TableDefinition, left_out: Container[str] = ()) -> str:
     return f"CREATE TABLE {quoted(table.name)} ({', '.join(items)})"
 
 
+def _tables_without_place(source: Blueprint, target: Blueprint) -> Iterator[str]:
+    for name in sorted((source.tables.keys() & target.names) - target.tables.keys()):
+        yield f"table {name}: {name} is not a table in the target"
+
+
+def _long_names(source: Blueprint, target: Blueprint) -> Iterator[str]:
+    """Rows and positions find their place by name, and PostgreSQL shortens a long one."""
+    given = {*source.tables, *source.sequences}
+    for name in sorted(given | target.names):
+        short = shortened(name)
+        if short != name and (name in given or short in given):
+            yield f"the content of {name}: PostgreSQL keeps only 63 bytes of a name; rename it"
+
+
 class SchemaBuilder:
     """Creates what the target lacks, in its open transaction, and collects what stands in the way of a copy."""
 
@@ -193,7 +221,7 @@ class SchemaBuilder:
         self._source, self._existing, self._attempt = source, target.names, attempt
         for table, column in source.counters.keys() & target.counters.keys():
             self._existing.add(target.counters[table, column].name or chosen_name(table, [column], "seq"))
-        self.losses = list(source.losses)
+        self.losses = [*source.losses, *_tables_without_place(source, target), *_long_names(source, target)]
         # Django makes a second index for LIKE, which we do not need.
         named = {one.what for one in target.after_tables}
         others = (one for one in source.after_tables if one.what not in named and not one.what.endswith("_like"))
@@ -322,5 +350,5 @@ class SchemaBuilder:
                 "all data can be copied, but queries would sort or compute as listed above; "
                 "to allow that, give --accept-differences. Nothing was changed"
             )
-        for text in self._drift:
+        for text in self._source.notes + self._drift:
             report.note(f"note: {text}")

@@ -21,14 +21,18 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sqlcore import quoted
 
 # Statements that take the foreign keys and triggers of some tables out of the way, and those that put them back.
+# Foreign keys act in the order of their creation.
 _SUSPENSIONS: Final = """WITH copied AS (SELECT unnest(%s::text[])::regclass::oid)
 SELECT format('ALTER TABLE %%s DROP CONSTRAINT %%I', conrelid::regclass, conname),
-  format('ALTER TABLE %%s ADD CONSTRAINT %%I %%s', conrelid::regclass, conname, pg_get_constraintdef(oid))
+  ARRAY[format('ALTER TABLE %%s ADD CONSTRAINT %%I %%s', conrelid::regclass, conname, pg_get_constraintdef(oid)),
+    format('COMMENT ON CONSTRAINT %%I ON %%s IS %%L', conname, conrelid::regclass,
+      obj_description(oid, 'pg_constraint'))], oid
 FROM pg_constraint WHERE conparentid = 0 AND conislocal AND (contype = 'f' OR contype = 'c' AND NOT convalidated)
   AND (conrelid IN (TABLE copied) OR confrelid IN (TABLE copied))
 UNION ALL SELECT format('ALTER TABLE %%s DISABLE TRIGGER %%I', tgrelid::regclass, tgname),
-  format('ALTER TABLE %%s ENABLE %%s TRIGGER %%I', tgrelid::regclass, CASE tgenabled WHEN 'A' THEN 'ALWAYS' END, tgname)
-FROM pg_trigger WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid IN (TABLE copied)"""
+  ARRAY[format('ALTER TABLE %%s ENABLE %%s TRIGGER %%I', tgrelid::regclass,
+    CASE tgenabled WHEN 'A' THEN 'ALWAYS' END, tgname)], oid
+FROM pg_trigger WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid IN (TABLE copied) ORDER BY oid"""
 
 
 def export_postgresql(
@@ -61,9 +65,9 @@ def export_postgresql(
             name for name in shared if not replace and server.run(f"SELECT 1 FROM {sources[name][0]} LIMIT 1")
         )
         builder.conclude(report, shared, is_partial=is_partial)
-        for suspend, restore in server.run(_SUSPENSIONS, [list(map(quoted, shared))]):
+        for suspend, restore, _ in server.run(_SUSPENSIONS, [list(map(quoted, shared))]):
             server.run(suspend)
-            later.append(restore)
+            later += restore
         counts = {
             name: _copy(engine, server, name, sources[name][0], pairs, report)
             for name, pairs in shared.items()

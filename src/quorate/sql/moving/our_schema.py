@@ -6,7 +6,9 @@ import sqlite3
 from msgspec.structs import replace
 
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options, zoned
+from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -66,6 +68,8 @@ def _add_table(plan: Blueprint, run: Run, table: TableDefinition) -> None:
     if keys and folded(keys[0].name) in taken:
         named = (replace(keys[0], name=chosen_name(table.name, (), "primary key", taken)),)
     plan.add_table(replace(table, columns=columns, constraints=named))
+    for one in (*named, *(other for other in table.constraints if other not in keys)):
+        plan.add_comment(table.name, f"CONSTRAINT {quoted(one.name)} ON {quoted(table.name)}", one.comment)
     for one in table.constraints:
         if one not in keys and not IS_JSON_CHECK(one.check):
             plan.add_constraint(table.name, one.name, one.source, zone_of_literals(one.stored))
@@ -88,8 +92,19 @@ def _add_view(plan: Blueprint, catalog: Catalog, view: TableDefinition) -> None:
         return
     if view.materialized_query:
         plan.add_materialized(view.name, rest, is_populated=view.is_populated)
+        plan.add_comments("MATERIALIZED VIEW", view)
     else:
         plan.add_named("view", view.name, rest)
+        plan.add_comments("VIEW", view)
+
+
+def _default_sequence(column: ColumnDefinition) -> str:
+    """Return the sequence whose next value is the whole default of a column, or the empty text."""
+    if column.is_typed and column.default:
+        match Parser(column.default).expression():
+            case nodes.FunctionCall("nextval", [nodes.Constant(str(name)) | nodes.Cast(nodes.Constant(str(name)))]):
+                return Reader(name).table_name()
+    return ""
 
 
 def _add_counters(
@@ -114,6 +129,8 @@ def _add_counters(
                 plan.tables[table.name] = with_column(plan.tables[table.name], current)
             elif not fits_serial(row):
                 plan.add_serial_options(table.name, column.name, f"AS {row.type} {sequence_options(row)} RESTART")
+        elif used := sequences.get(_default_sequence(column)):
+            plan.counters[table.name, column.name] = used
 
 
 def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
@@ -149,6 +166,7 @@ def our_blueprint(run: Run, catalog: Catalog) -> Blueprint:
         for index in table.indexes:
             zone = zone_of_literals(catalog.by_name[folded(index.name)].sql)
             plan.after_tables.append(Definition(table.name, f"index {index.name}", zoned(index.source, zone)))
+            plan.add_comment(table.name, f"INDEX {quoted(index.name)}", index.comment)
     for row in sequences.values():
         plan.add_sequence(row)
     for function in catalog.routines.functions.values():

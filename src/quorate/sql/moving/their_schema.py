@@ -1,5 +1,6 @@
 """Reads the blueprint of the current schema of a PostgreSQL database, from version 12 on."""
 
+import re
 import sqlite3
 from collections import defaultdict
 from typing import Any, Final
@@ -10,8 +11,11 @@ from quorate.sql.moving.blueprints import Blueprint, Definition, fits_serial, se
 from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.sequences import Run, SequenceRow
 from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlcore import quoted
 from quorate.sqlvalues import DYNAMIC, TEXT, SqlType
 
+_INTERVAL_FIELDS: Final = re.compile(r"(?<=^interval) [a-z ]++")
+_KINDS_OF_TEXT: Final = ('"char"', "name", "regclass", "regconfig")
 # `relations` are those of the application in all schemas, and `tables` are those that are copied.
 _START: Final = """WITH RECURSIVE here AS (SELECT oid FROM pg_namespace WHERE nspname = current_schema()),
 spaces AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'),
@@ -65,6 +69,15 @@ WHERE prokind = 'f' AND pronamespace IN (TABLE here) AND (tableoid, oid) NOT IN 
 _TRIGGERS: Final = """SELECT relname, tgname, pg_get_triggerdef(g.oid, true), tgenabled::text,
   obj_description(g.oid, 'pg_trigger')
 FROM relations t JOIN pg_trigger g ON tgrelid = t.oid WHERE is_here AND NOT tgisinternal ORDER BY 1, 2"""
+_COMMENTS: Final = """SELECT relname, CASE relkind WHEN 'v' THEN 'VIEW {0}' ELSE 'MATERIALIZED VIEW {0}' END, relname,
+  obj_description(oid, 'pg_class') FROM relations WHERE is_here AND relkind IN ('v', 'm')
+UNION ALL SELECT relname, 'COLUMN {0}.{1}', attname, col_description(attrelid, attnum)
+  FROM relations JOIN pg_attribute ON attrelid = oid WHERE is_here AND relkind IN ('v', 'm')
+UNION ALL SELECT relname, 'CONSTRAINT {1} ON {0}', conname, obj_description(c.oid, 'pg_constraint')
+  FROM tables t JOIN pg_constraint c ON conrelid = t.oid WHERE contype IN ('p', 'c', 'u', 'x', 'f')
+UNION ALL SELECT t.relname, 'INDEX {1}', i.relname, obj_description(i.oid, 'pg_class')
+  FROM relations t JOIN pg_index ON indrelid = t.oid AND is_here JOIN pg_class i ON i.oid = indexrelid
+  WHERE indisvalid AND indexrelid NOT IN (SELECT conindid FROM pg_constraint WHERE contype <> 'f')"""
 _LOSSES: Final = """SELECT pg_describe_object(class, id, 0) || ': ' || reason FROM (
   SELECT 'pg_class'::regclass::oid, oid, CASE WHEN is_here THEN 'not supported' ELSE 'it is in another schema' END
     FROM relations WHERE relkind = 'f' OR NOT is_here AND relkind IN ('r', 'p', 'v', 'm')
@@ -106,9 +119,21 @@ def _our_type(spelled: str) -> SqlType | None:
     return None if found.element == DYNAMIC else found
 
 
+def _similar_type(spelled: str) -> str:
+    """Return a type of ours that has all values of one that we lack. Return any other type unchanged."""
+    element = spelled.removesuffix("[]")
+    if element in _KINDS_OF_TEXT:
+        return spelled.replace(element, "text")
+    return _INTERVAL_FIELDS.sub("", spelled)
+
+
 def _column(plan: Blueprint, row: tuple[Any, ...]) -> ColumnDefinition:
     table, name, spelled, is_nullable, expression, is_generated, identity, collation, enum, comment = row
-    if (kind := None if enum else _our_type(spelled)) is None:
+    similar = _similar_type(spelled)
+    if similar != spelled:
+        change = f"column {name} of {table} is copied as {similar}"
+        plan.notes.append(f"{change}; new values are not read, checked or cut as {spelled}")
+    if (kind := None if enum else _our_type(similar)) is None:
         kind = TEXT.array if spelled.endswith("[]") else TEXT
         plan.losses += [f"the type {spelled} of column {name} of {table}: its values become text"] * (not enum)
     column = ColumnDefinition(name, kind, is_nullable=is_nullable, collation=collation, enum=enum, comment=comment)
@@ -171,4 +196,6 @@ def their_blueprint(run: Run) -> Blueprint:
         )
     for row in run(_START + _TRIGGERS):
         plan.add_trigger(*row)
+    for owner, form, part, comment in run(_START + _COMMENTS):
+        plan.add_comment(owner, form.format(quoted(owner), quoted(part)), comment)
     return plan

@@ -222,6 +222,8 @@ class Parser(TermParser):
             item = inner
         if alias := self._alias():
             item.alias, item.column_names = alias, self._names()
+        if self.word == "tablesample":
+            raise unsupported("TABLESAMPLE", "use a condition such as random() < 0.1")
         start = self.place
         if self.take("not indexed", "indexed by") == "indexed by":
             self.name()

@@ -211,9 +211,11 @@ class TermParser(Reader, ABC):
             return FunctionCall("timezone", [self.expression(_COLLATE), left])
         bounds, is_slice = list[Term](), False
         while not bounds or self.take("["):
+            # `a[:n]` has a named parameter, but `a[:f(n)]` and `a[:CASE WHEN …]` can only be slices.
+            lacks_start = self.word == ":" or (self.word.startswith(":") and self.peek() in ("(", "when"))
             bounds += [
                 Constant(1),
-                nodes.Cast(Constant(1), INT4, nodes.ARRAY_START) if self.word == ":" else self.expression(),
+                nodes.Cast(Constant(1), INT4, nodes.ARRAY_START) if lacks_start else self.expression(),
             ]
             if self.word.startswith(":"):
                 self.take_colon()

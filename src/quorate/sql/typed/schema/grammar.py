@@ -88,6 +88,8 @@ class DefinitionParser(Parser):
     def with_type(self, column: ColumnDefinition) -> ColumnDefinition:
         """Read a type and a collation."""
         start, kind = self.place, self.type()
+        if kind.name == "interval" and self.word in ("year", "month", "day", "hour", "minute", "second"):
+            raise unsupported(f"the type interval with the field {self.word.upper()}", "use interval")
         enum = Reader(self.source(start)).table_name() if kind.element == DYNAMIC else ""
         if "serial" in self.words[start] and not enum:
             column = replace(column, identity="serial", is_nullable=False)

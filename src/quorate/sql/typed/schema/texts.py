@@ -127,6 +127,11 @@ def with_renamed_columns(index: IndexDefinition, names: Mapping[str, str]) -> In
     return replace(index, parts=parts, include=include, condition=renamed(index.condition, names))
 
 
+def shortened(name: str) -> str:
+    """Return what PostgreSQL keeps of a name. We keep all of it."""
+    return name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
+
+
 def chosen_name(table: str, columns: Sequence[str], kind: str, taken: Container[str] = ()) -> str:
     """Return the name that PostgreSQL gives to a constraint, an index or a sequence. `taken` has folded names."""
     end = {"primary key": "pkey", "unique": "key", "foreign key": "fkey", "exclude": "excl"}.get(kind, kind)
