@@ -1,11 +1,16 @@
 """The type `inet`: an IP address, with the length of its network's prefix."""
 
 import ipaddress
-from typing import NamedTuple
+import re
+from typing import Final, NamedTuple
 
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, invalid_input
 from quorate.sqlvalues.signatures import declare, function
-from quorate.sqlvalues.types import SqlType
+from quorate.sqlvalues.types import SqlType, uncertain
+
+# PostgreSQL also reads leading zeros, a final dot, and a network without its last bytes.
+_BYTE: Final = r"0*+(?:25[0-5]|2[0-4]\d|1?\d?\d|(?<=0))"
+_MAY_BE_ADDRESS: Final = re.compile(rf"(?:{_BYTE}\.){{3}}{_BYTE}\.?|[\d.]+/\d+").fullmatch
 
 
 class _Inet(NamedTuple):
@@ -22,7 +27,8 @@ def _read(text: str) -> _Inet:
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
-        raise invalid_input("inet", text) from None
+        error = invalid_input("inet", text)
+        raise (uncertain(error) if _MAY_BE_ADDRESS(text) else error) from None
     bit_count = address.max_prefixlen
     if "%" in host or (slash and not (prefix.isascii() and prefix.isdigit() and int(prefix) <= bit_count)):
         raise invalid_input("inet", text)

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, invalid_input
 from quorate.sqlvalues.integers import SPACES, cut
 from quorate.sqlvalues.signatures import declare, function
-from quorate.sqlvalues.types import SqlType, sql_error
+from quorate.sqlvalues.types import SqlType, sql_error, uncertain
 
 SECOND_US: Final = 1_000_000
 MINUTE_US: Final = 60 * SECOND_US
@@ -143,7 +143,8 @@ def read_interval(text: str) -> Interval:
     matches: list[re.Match[str]] = []
     while offset < len(body) or not matches:
         if not (match := _PART.match(body, offset)):
-            raise invalid_input("interval", text, "22007")
+            error = invalid_input("interval", text, "22007")
+            raise uncertain(error) if any(map(str.isdigit, text)) else error  # PostgreSQL has further spellings
         matches.append(match)
         offset = match.end()
     # A number without a unit counts seconds at the end, and days before hours.

@@ -181,6 +181,8 @@ def _timestamp_of_picture(text: str, picture: str) -> str:
     _require_agreement(fields)
     get = fields.get
     year = 1970 + (int(get("YY", "")) + 30) % 100 if get("YY") else int(get("YYYY", "0"))
+    if not year:
+        raise uncertain(sql_error("22008", f'"{text:.200}" has no year from 1 to 9999; add one, with YYYY'))
     name = get("MON") or get("MONTH")
     month = MONTH_NUMBERS.get(name.lower(), 0) if name else get("MM", "1")
     half = get("AM") or get("PM") or ("AM" if get("HH") or get("HH12") else "")

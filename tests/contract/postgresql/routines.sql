@@ -603,3 +603,30 @@ DO $$ DECLARE b bool; BEGIN FOR b IN SELECT issue() FROM generate_series(1, 3) L
 CREATE INDEX ON ticket ((n + 1))
 SELECT n, n > 1 AND 1 / (n - 1) > 0 FROM ticket ORDER BY 1
 DO $$ BEGIN EXECUTE 'SELECT n > 1' || repeat(' AND 1 / (n - 1) > 0', 40) || ' FROM ticket'; END $$
+
+-- scales and names that only the compiler has
+INSERT INTO item (name, price) VALUES ('a', 1)
+CREATE VIEW top AS SELECT max(price) FROM item; CREATE VIEW rounded AS SELECT max::numeric(6, 2) FROM top
+CREATE TABLE best AS SELECT price FROM item UNION ALL SELECT * FROM top
+INSERT INTO best VALUES (0.125) RETURNING *
+DO $$ DECLARE a top.max%TYPE := 0.125; r top; BEGIN r.max := a; RAISE INFO '%', r; END $$
+CREATE OR REPLACE VIEW top AS SELECT sum(price) / 3 AS max FROM item
+SELECT to_json(r) FROM rounded r (other)
+WITH RECURSIVE r (a, b) AS (SELECT price::numeric, price::numeric FROM item
+  UNION ALL SELECT b::numeric(6, 2) / 3, a FROM r WHERE a > 0.1) SELECT * FROM r
+CREATE FUNCTION given(k int) RETURNS int LANGUAGE sql AS 'UPDATE item SET n = 2 FROM (SELECT 5 AS k) s RETURNING k'
+SELECT given(1)
+UPDATE item SET n = 2 FROM (SELECT 7 AS oid) s RETURNING oid
+?DO $$ DECLARE oid int; BEGIN CREATE TABLE part AS SELECT * FROM item WHERE id = oid; END $$
+DO $$ DECLARE id int; BEGIN CREATE TEMP TABLE part AS SELECT item.id FROM item WITH DATA; END $$
+?CREATE TABLE IF NOT EXISTS part (id int)
+CREATE TYPE lamp AS ENUM ('on'); CREATE TYPE fan AS ENUM ('on')
+?SELECT pg_typeof('on'::fan)
+?DO $$ BEGIN PERFORM to_date('May', 'Month'); EXCEPTION WHEN OTHERS THEN NULL; END $$
+?DO $$ BEGIN PERFORM '10.0.0.01'::inet; EXCEPTION WHEN OTHERS THEN NULL; END $$
+?DO $$ BEGIN PERFORM 'P0001-02-03'::interval; EXCEPTION WHEN OTHERS THEN NULL; END $$
+?SELECT substring(X'0f' FROM 5)
+CREATE FUNCTION counted(item int) RETURNS bigint RETURN (SELECT count(item) FROM item)
+SELECT counted(NULL)
+CREATE SEQUENCE turn
+UPDATE item SET price = currval('turn'), n = nextval('turn') FROM (SELECT 1) s RETURNING n, price

@@ -188,7 +188,7 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):
         columns = columns if names else columns[: len(query.body.rows[0])]
-        if len(query.body.rows) == 1 and table.is_typed and _uses_sequences(query.body):
+        if len(query.body.rows) == 1 and table.is_typed and _may_use_sequences(query.body, scope):
             return _row_in_order(query.body.rows[0], columns, table, scope)
         others = _left_out(table, columns)
         texts = ", ".join(
@@ -204,9 +204,17 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
     return columns + others, f"{rows.text(values + [one.default for one in others])} WHERE 1"
 
 
-def _uses_sequences(rows: nodes.ValueRows) -> bool:
-    calls = (one for one in walk(rows) if isinstance(one, nodes.FunctionCall))
-    return any(one.name in ("nextval", "currval", "lastval") for one in calls)
+def _may_use_sequences(tree: object, scope: Scope) -> bool:
+    names = (folded(one.name) for one in walk(tree) if isinstance(one, nodes.FunctionCall))
+    return any(one in ("nextval", "currval", "lastval") or scope.unit.is_stored_function(one) for one in names)
+
+
+def in_table_order(assignments: nodes.Assignments, table: Relation, scope: Scope) -> nodes.Assignments:
+    """Return them in the order in which PostgreSQL computes them, if that may matter."""
+    if not _may_use_sequences(assignments, scope):
+        return assignments
+    places = {name: place for place, name in enumerate(table.columns)}
+    return sorted(assignments, key=lambda one: places.get(folded(one[0][0]), 0))
 
 
 def _row_in_order(
@@ -227,7 +235,7 @@ def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn
 def _assignments(assignments: nodes.Assignments, table: Relation, alias: str, scope: Scope) -> str:
     _columns(table, [name for names, _ in assignments for name in names])
     texts = []
-    for names, term in assignments:
+    for names, term in in_table_order(assignments, table, scope):
         columns = _columns(table, names)
         if len(names) > 1 and isinstance(term, nodes.Subquery):
             rows = at_most_one(scope.rows(term.query)).plain()

@@ -214,6 +214,8 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
     for one in values:
         one.note_use(kind, collation, is_varchar=values[0].is_varchar)
     found = [coerced(one, kind) for one in values]
+    if kind.modifiers and (plain := [one.announced for one in found if one.announced and not one.announced.modifiers]):
+        found = [one._replace(announced=plain[0]) for one in found]
     return [
         one
         if (one.type, one.collation) == (kind, collation)

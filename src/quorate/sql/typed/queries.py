@@ -217,9 +217,8 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
         if on_first is not None:
             on_first([one.renamed(one.sql) for one in parts[0].columns])
     types = [one.type.name for one in _by_column([one.columns for one in parts], operator)[0]]
-    if on_first is not None and types != [unified([one], operator)[0].type.name for one in parts[0].columns]:
-        on_first(_by_column([one.columns for one in parts], operator)[0])
-        parts[1:] = map(scope.rows, compound.parts[1:])
+    if on_first is not None:
+        _widen_recursion(compound, parts, scope, on_first)
     if on_first is None:  # a recursive part cannot be in a subquery
         parts = [one.wrapped() if one.volatility else one for one in parts]
     parts = [
@@ -237,6 +236,21 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
         after = first.after + "".join(f" {operator} {one.text()}" for one in others[start : start + _PART_COUNT_MAX])
         first = Rows(first.columns, first.before, after, is_plain=False, is_part=False)
     return first._replace(is_equated=scope.unit.has_fast_forms and operator != "UNION ALL")
+
+
+def _widen_recursion(
+    compound: nodes.Compound, parts: list[Rows], scope: Scope, declare: Callable[[list[Value]], None]
+) -> None:
+    """Compile the later parts again while their rows may lack a type, length or scale that they assume of the table."""
+    operator = compound.operator.upper()
+    assumed = _by_column([parts[0].columns], operator)[0]
+    for _ in parts[0].columns:  # each pass may widen one more column
+        found = _by_column([one.columns for one in parts], operator)[0]
+        if [one.type for one in found] == [one.type for one in assumed]:
+            return
+        assumed = found
+        declare(assumed)
+        parts[1:] = map(scope.rows, compound.parts[1:])
 
 
 def _from_all_rows(operator: str, parts: list[Rows]) -> Rows:

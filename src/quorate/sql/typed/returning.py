@@ -49,7 +49,10 @@ def compile_returning(change: nodes.Change, scope: Scope, effects: Effects, comm
     # Here SQLite knows the table only by its own name.
     changed = Source(target.name, [_changed_value(one, table) for one in table.columns.values()], table, table.name)
     seen_count = len(scope.unit.tables)
-    columns = _of_changed_table(change, Scope(scope.unit, scope.outer, [changed]))
+    alone = Scope(scope.unit, scope.outer, [changed])
+    columns = _of_changed_table(change, alone)
+    if change.origin and _overlooks_source(change, alone, scope):
+        columns = None
     if columns is None or effects.stale_in_returning:
         second = _by_second_query(change, scope, changed, effects, needs_matches=columns is None)
         if _is_locking(change.common) or scope.unit.facts.has(change.common, Role.VOLATILE | Role.FOREIGN):
@@ -78,6 +81,16 @@ def _of_changed_table(change: nodes.Change, scope: Scope) -> list[Value] | None:
         if change.origin and getattr(error, "sqlstate", "") in ("42P01", "42703"):
             return None
         raise
+
+
+def _overlooks_source(change: nodes.Change, alone: Scope, whole: Scope) -> bool:
+    """Return whether the name of a column of FROM or USING was taken for a variable, the rowid or another case."""
+    facts = whole.unit.facts
+    for node in facts.find(change.returning, Role.COLUMN):
+        is_bare = isinstance(node, nodes.Reference) and not node.table and facts.mark(node).level <= whole.level
+        if is_bare and whole.exact_columns(node.column) and not alone.exact_columns(node.column):
+            return whole.unit.heeds_case
+    return False
 
 
 def _is_locking(tree: object) -> bool:

@@ -328,10 +328,14 @@ class Scope:
             if isinstance(table, Source):
                 yield scope, table.hidden(name)
             return
+        scopes = list(self.chain())
+        tables = (one for scope in scopes[:-1] for one in scope.sources)
+        if self.unit.functions and any(one.spelled_name == reference.column for one in tables):
+            scopes.pop()  # it has the variables of a routine, which even a whole row hides
         if self.unit.heeds_case:
-            for scope in self.chain():
+            for scope in scopes:
                 yield scope, scope.exact_columns(reference.column)
-        for scope in self.chain():
+        for scope in scopes:
             yield scope, scope.own_columns(name)
         for scope in self.chain():
             sources = [one for one in scope.tables() if isinstance(one, Source) and not one.needs_name]

@@ -20,6 +20,7 @@ from quorate.sql.typed.stored_views import (
     depends_on_session,
     is_as_stored,
     tables_as_created,
+    with_announced_types,
     zone_of_literals,
 )
 from quorate.sql.typed.syntax import require_spelling, unsupported
@@ -160,7 +161,9 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     if not scope.unit.is_stored and scope.unit.relations is not None:
         _require_populated(relations_below(relation, scope.unit.relations))
     if relation.query and (rows := _expanded_view(item, relation, scope)):
-        return _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
+        text, source = _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
+        source.original = relation
+        return text, source
     if relation.query and _is_kept_apart(relation, scope.unit):
         rows = Rows(Source.of(relation, name, name).columns, after=f" FROM {text}{UNLIMITED}")
         return _derived(f"({rows.text()})", rows.columns, alias, scope, is_hidden=is_hidden)
@@ -169,7 +172,9 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
         qualifier = scope.unit.new_alias()
     if item.alias or item.schema or qualifier != alias:
         text += f" AS {quoted(qualifier)}"
-    return f"{text} {item.hint}".rstrip(), table_source(relation, alias, qualifier, scope.unit)
+    source = table_source(relation, alias, qualifier, scope.unit)
+    source.columns = with_announced_types(source.columns, relation, scope.unit)
+    return f"{text} {item.hint}".rstrip(), source
 
 
 def _refuse_hidden_table(name: str, common_name: str, unit: Unit) -> None:

@@ -5,10 +5,11 @@ from collections import Counter
 from collections.abc import Mapping
 
 from quorate.sql.typed.local_times import ZONE, in_zone
+from quorate.sql.typed.operands import Value
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation, Relations
-from quorate.sql.typed.scopes import Scope, Unit
+from quorate.sql.typed.scopes import Rows, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sqlcore import Tokens
@@ -46,7 +47,7 @@ class EarlierTables:
         return self._catalog.enums()
 
 
-def _text_now(view: Relation, outer: Unit) -> str | None:
+def _rows_now(view: Relation, outer: Unit) -> Rows | None:
     try:
         query = Parser(view.query).query()
         unit = Unit(outer.relations, outer.compile_term, outer.compile_query, tree=query, is_stored=True)
@@ -56,7 +57,22 @@ def _text_now(view: Relation, outer: Unit) -> str | None:
         return None
     if any(one.hides_another for one in unit.tables):
         return None
-    return rows.subquery([one.name for one in rows.columns])
+    return rows
+
+
+def _text_now(view: Relation, outer: Unit) -> str | None:
+    rows = _rows_now(view, outer)
+    return None if rows is None else rows.subquery([one.name for one in rows.columns])
+
+
+def with_announced_types(columns: list[Value], view: Relation, outer: Unit) -> list[Value]:
+    """Add `Value.announced` to the columns of a view. They are stored with the scale that remains after `max`."""
+    if not (view.query and any(one.type.modifiers for one in columns)):
+        return columns
+    rows = _rows_now(view, outer)
+    if rows is None or len(rows.columns) != len(columns):
+        return columns
+    return [one._replace(announced=own.announced) for one, own in zip(columns, rows.columns, strict=True)]
 
 
 def tables_as_created(view: Relation, outer: Unit) -> Relations | None:

@@ -411,6 +411,8 @@ class TermParser(Reader, ABC):
         elif name == "make_interval" and self.peek() == "=>":
             given = dict(self.listed(self._interval_part))
             arguments = [given.get(part, Constant(0)) for part in _INTERVAL_PARTS]
+        if name in ("position", "substring", "overlay"):
+            refuse_bit_string(arguments[0])
         return FunctionCall(name, arguments) if arguments else None
 
     def _interval_part(self) -> tuple[str, Term]:

@@ -46,9 +46,9 @@ def whole_row(star: nodes.Star, scope: Scope) -> Value:
     fields = [one.value for one in columns]
     if len(fields) == 1 and source.item and isinstance(source.item.origin, nodes.FunctionCall):  # a plain value
         return scope.bind(star, columns[0]._replace(value=fields[0]._replace(name=name)), owner)
-    if source.relation:  # the row of a table ignores the names that FROM gives to its columns
+    if source.original:  # the row of a table ignores the names that FROM gives to its columns
         fields = [
-            one._replace(name=own.name) for one, own in zip(fields, source.relation.columns.values(), strict=False)
+            one._replace(name=own.name) for one, own in zip(fields, source.original.columns.values(), strict=False)
         ]
     value = _record(fields)._replace(name=name)
     if source.is_null:

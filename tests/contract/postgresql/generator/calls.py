@@ -23,9 +23,12 @@ READERS = [
     "RETURN to_date('2030.1.2', 'YYYY-MM-DD') - '2030-01-01'; EXCEPTION WHEN OTHERS THEN RETURN 0",
     "DECLARE t regclass = 'public.HEAD'; BEGIN RETURN length(t::text); END",
     "DECLARE w head.word%TYPE = 'a'; BEGIN RETURN (w < 'B')::int; END",
-    "DECLARE r record; BEGIN SELECT max(1::numeric(3, 1)) AS m INTO r; r.m := 0.25; RETURN 100 * r.m; END",
+    "DECLARE r record; BEGIN SELECT 1::numeric(3, 1)::numeric AS m INTO r; r.m := 0.25; RETURN 100 * r.m; END",
     'DECLARE r record; BEGIN SELECT 1 AS "A", 2 AS a INTO r; RETURN r.a; END',
     "DECLARE r head; BEGIN SELECT 1, given INTO r; EXCEPTION WHEN data_exception THEN RETURN r.id; END",
+    "RETURN family('10.0.0.01'::inet); EXCEPTION WHEN OTHERS THEN RETURN 0",
+    "RETURN position(X'0f' IN X'ff0f')",
+    "RETURN (SELECT extract(hour FROM utc_offset) FROM pg_timezone_names WHERE name = 'America/Lima')",
     "RETURN substr(since::name, 12, 2)",
 ]
 VOLATILE = [
@@ -42,6 +45,8 @@ SURROUNDINGS = [
     "CREATE TRIGGER late AFTER INSERT OR DELETE ON head FOR EACH ROW EXECUTE FUNCTION add_line()",
     """CREATE FUNCTION is_many() RETURNS bool STABLE RETURN (SELECT count(*) > 1 FROM head);
     CREATE TRIGGER many AFTER DELETE ON head FOR EACH ROW WHEN (is_many()) EXECUTE FUNCTION add_line()""",
+    """CREATE TRIGGER timed AFTER INSERT ON head FOR EACH ROW WHEN (timestamptz '2030-01-01' = '2030-01-01 00:00+00')
+    EXECUTE FUNCTION add_line()""",
     "ALTER TABLE line ADD CHECK (n > 0) NOT VALID",
     "SET LOCAL TIME ZONE 'Asia/Tokyo'",
 ]
@@ -58,6 +63,7 @@ STATEMENTS = [
     "INSERT INTO head VALUES (1), (3), (2) ON CONFLICT (id) DO UPDATE SET n = f()",
     "INSERT INTO head VALUES (1) ON CONFLICT (id) DO UPDATE SET n = excluded.twice",
     "INSERT INTO head (n, id) VALUES (currval('turn'), nextval('turn') + 1) RETURNING n",
+    "UPDATE head SET word = currval('turn'), n = nextval('turn') FROM (SELECT 1) s RETURNING n, word",
     "SELECT currval('turn'), current_setting('app.marks'), f()",
     "DO 'DECLARE m int; BEGIN FOR m IN SELECT f() FROM generate_series(1, 12) LOOP EXIT; END LOOP; END'",
     "UPDATE head SET n = f(word)",

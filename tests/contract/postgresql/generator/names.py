@@ -1,11 +1,19 @@
-"""Names that could mean two things: because they differ only in case, or because the schema has changed since."""
+"""Names that could mean two things: because they differ only in case, or because the schema has changed since.
+
+Some queries also pass on a scale that the compiler knows, but that their type in PostgreSQL has lost.
+"""
 
 TABLES = """CREATE TYPE tone AS ENUM ('low', 'high'); CREATE SEQUENCE turn;
 CREATE FUNCTION base() RETURNS int RETURN 1;
 CREATE TABLE "Sale" (spare int, k int, "Cost" int, at timestamptz DEFAULT '2030-01-01 02:00+00', t tone DEFAULT 'low');
 INSERT INTO "Sale" (k, "Cost") VALUES (1, 30), (2, 10), (3, 20)"""
 # The capital words stand for names. Each is chosen among some spellings.
-SPELLINGS = {"COLUMN": ["k", '"Cost"'], "OTHER": ["k", '"K"', "cost", '"Cost"'], "TABLE": ["sale", '"SALE"', "s"]}
+SPELLINGS = {
+    "COLUMN": ["k", '"Cost"'],
+    "OTHER": ["k", '"K"', "cost", '"Cost"'],
+    "NEW": ["oid", "cost"],
+    "TABLE": ["sale", '"SALE"', "s"],
+}
 QUERIES = [
     'SELECT -{COLUMN} AS {OTHER} FROM "Sale" ORDER BY {COLUMN} LIMIT 1',
     'SELECT {COLUMN} / 100 AS {OTHER}, count(*) FROM "Sale" GROUP BY {COLUMN}',
@@ -21,6 +29,16 @@ QUERIES = [
     SELECT f(1)""",
     """CREATE TABLE best AS SELECT max({COLUMN}::numeric(4, 1)) FROM "Sale";
     INSERT INTO best VALUES (0.25) RETURNING *""",
+    """CREATE VIEW top AS SELECT max({COLUMN}::numeric(4, 1)) FROM "Sale"; CREATE TABLE best AS SELECT * FROM top;
+    INSERT INTO best VALUES (0.25) RETURNING *""",
+    """WITH RECURSIVE r (n) AS (SELECT {COLUMN}::numeric(4, 1)::numeric FROM "Sale"
+    UNION ALL SELECT n::numeric(4, 1) / 7 FROM r WHERE n > 0.2) SELECT * FROM r""",
+    'UPDATE "Sale" SET spare = 0 FROM (SELECT 7 AS {NEW}) given RETURNING {NEW}',
+    'CREATE VIEW shown AS SELECT {COLUMN} FROM "Sale"; SELECT to_json(s) FROM shown s ({NEW})',
+    """DO 'DECLARE {NEW} int = 7; BEGIN CREATE TABLE part AS SELECT {NEW} FROM "Sale"; END'; SELECT * FROM part""",
+    'CREATE FUNCTION f({TABLE} int) RETURNS bigint RETURN (SELECT count({TABLE}) FROM "Sale" s); SELECT f(NULL)',
+    """CREATE FUNCTION hex(int) RETURNS text RETURN 'own'; ALTER TABLE "Sale" ADD code text DEFAULT hex(1);
+    SELECT code FROM "Sale" """,
     'CREATE TEMP TABLE IF NOT EXISTS "Sale" (n int); SELECT count(*) FROM "Sale"',
 ]
 # Each depends on the zone of the session, so that its source is read again.

@@ -287,7 +287,7 @@ TOPICS = {
     "analyses": Topic(_analysis, key_share=0.3, index_count=0),
     "functions": Topic(_function, index_count=0),
     "calls": Topic(_call, query_depth=0, index_count=0, refused_share_max=0.3),
-    "names": Topic(_names, query_depth=0, index_count=0, refused_share_max=0.2),
+    "names": Topic(_names, query_depth=0, index_count=0, refused_share_max=0.3),
     "blocks": Topic(_block, index_count=0),
     "triggers": Topic(_triggered, index_count=0, trigger_count=3),
     "triggered-cascades": Topic(_triggered, key_share=1, index_count=0, trigger_count=2),

@@ -23,12 +23,11 @@ from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
 from quorate.sql.typed.routines.state import CALL, DEPTH, PACK
 from quorate.sql.typed.routines.variables import column_for, in_collation, value_of
-from quorate.sql.typed.routines.visibility import check_visibility, has_set
+from quorate.sql.typed.routines.visibility import check_visibility, has_set, volatility_with_views
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.tree_search import children_of, named_tables, walk
-from quorate.sql.typed.volatility import volatility_of_view
 from quorate.sqlcore import folded
 from quorate.sqlvalues import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
 
@@ -196,9 +195,7 @@ class FunctionCalls:
         return [coerced(value, column.type, "assignment") for value, column in pairs]
 
     def _volatility(self, function: FunctionDefinition, reach: Reach) -> Role:
-        roles = reach.volatility
-        for relation in filter(None, map(self._catalog.relation, reach.tables)):
-            roles |= volatility_of_view(relation, self._catalog)
+        roles = volatility_with_views(reach, self._catalog)
         if reach.has_raise and function.volatility == "volatile":
             roles |= Role.EFFECT
         return roles

@@ -7,7 +7,9 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+from quorate.sql.typed import nodes
 from quorate.sql.typed.bit_strings import without_bit_literals
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.conditions import OPTIONS, UNCAUGHT, code_of
@@ -15,6 +17,7 @@ from quorate.sql.typed.routines.fragments import TRIGGER_ARGUMENTS, Fragment, ex
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.program import Block, Instruction, Place
 from quorate.sql.typed.syntax import Reader, literal, require_spelling, unsupported
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import POSTGRESQL, folded, lex, quoted
 from quorate.sqlvalues import sql_error
 
@@ -67,6 +70,19 @@ def utility(text: str) -> program.Utility:
     if reader.word not in _UTILITIES:
         raise reader.error()
     return program.Utility(text)
+
+
+def _names_after_as(text: str) -> list[str]:
+    """Return what may be variables in the query of CREATE TABLE AS. No other definition sees any in PostgreSQL."""
+    parser = Parser(text)
+    if parser.word != "create" or "table" not in parser.words[:4]:
+        return []
+    depth = 0
+    while parser.word and (depth or not parser.take("as")):
+        depth += _NESTING.get(parser.next(), 0)
+    if not parser.word:
+        return []
+    return [folded(one.table or one.column) for one in walk(parser.query()) if isinstance(one, nodes.Reference)]
 
 
 def _refuse_lacking(reader: Reader) -> None:
@@ -208,7 +224,14 @@ class _BodyParser(Reader):
             return readers[word]()
         if self.word == "loop":
             return program.WhileLoop(expression("true"), self._loop_body())
-        return self._sql() if self.word in ROW_VERBS else utility(self._text_until())
+        return self._sql() if self.word in ROW_VERBS else self._utility()
+
+    def _utility(self) -> Instruction:
+        text = self._text_until()
+        for name in _names_after_as(text):
+            if name in self._is_constant:
+                raise unsupported(f'the variable "{name}" in CREATE TABLE AS', "create the table, and then use INSERT")
+        return utility(text)
 
     def _assignment(self) -> Instruction:
         place = self._place()

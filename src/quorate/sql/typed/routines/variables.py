@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
+from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.operands import EQUALITIES, Value, assigned, template_of
 from quorate.sql.typed.relations import TypedColumn
@@ -17,7 +18,7 @@ from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import folded
+from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
 
 
@@ -146,6 +147,17 @@ def _table(name: str, catalog: Catalog) -> TableDefinition:
     return table
 
 
+def _type_of(table: TableDefinition, name: str, kind: SqlType, catalog: Catalog) -> SqlType:
+    """Return the type that a column has in PostgreSQL. That of a view is stored with what `as_announced` drops."""
+    if not (table.query and kind.modifiers):
+        return kind
+    query = f"SELECT {quoted(name)} FROM {quoted(table.name)}"
+    known = catalog.routines.types
+    if query not in known:
+        known[query] = as_announced(compile_statement(query, catalog).columns[0])
+    return known[query].type
+
+
 def read_type(parser: DefinitionParser, catalog: Catalog) -> ColumnDefinition:
     """Read a type, or `table.column%TYPE`."""
     parser.take("public .", '"public" .')
@@ -164,7 +176,7 @@ def read_type(parser: DefinitionParser, catalog: Catalog) -> ColumnDefinition:
     parser.expect("% type")
     return ColumnDefinition(
         "",
-        column.type,
+        _type_of(table, column.name, column.type, catalog),
         is_varchar=column.is_varchar,
         enum=column.enum,
         collation=column.collation,
@@ -203,9 +215,11 @@ def new_variable(type_text: str, catalog: Catalog, visible: Variables) -> Cell |
         return Cell(other.column)
     declared = read_type(parser, catalog)
     if parser.take("% rowtype") or (catalog.describe(declared.enum) and not declared.type.is_array):
-        relation = catalog.relation(folded(_table(declared.enum or parser.words[0], catalog).name))
+        table = _table(declared.enum or parser.words[0], catalog)
+        relation = catalog.relation(folded(table.name))
         assert relation is not None, "the table exists"
-        return RowVariable.of(relation.columns.values(), None)
+        columns = (one._replace(type=_type_of(table, one.name, one.type, catalog)) for one in relation.columns.values())
+        return RowVariable.of(columns, None)
     parser.expect_end()
     column = column_for(declared, catalog)
     if declared.is_bytewise:

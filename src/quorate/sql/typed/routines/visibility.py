@@ -15,12 +15,13 @@ from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
-from quorate.sql.typed.routines.reach import parts_of, reach_of
+from quorate.sql.typed.routines.reach import Reach, parts_of, reach_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import names_one_row
 from quorate.sql.typed.tree_search import walk
+from quorate.sql.typed.volatility import volatility_of_view
 from quorate.sqlcore import folded
 
 
@@ -120,6 +121,14 @@ def check_stable_triggers(change: nodes.Change, triggers: list[TriggerDefinition
                 raise unsupported(what, "declare it VOLATILE")
 
 
+def volatility_with_views(reach: Reach, catalog: Catalog) -> Role:
+    """Return the roles of the volatile functions in some code, and in the views that it reads."""
+    roles = reach.volatility
+    for relation in filter(None, map(catalog.relation, reach.tables)):
+        roles |= volatility_of_view(relation, catalog)
+    return roles
+
+
 def check_loop(query: Fragment, body: list[program.Instruction], catalog: Catalog) -> None:
     """Raise an error if it matters that all rows of FOR are computed before its first pass, and not in batches."""
     if isinstance(query.tree, nodes.Change):
@@ -127,7 +136,7 @@ def check_loop(query: Fragment, body: list[program.Instruction], catalog: Catalo
     routines = catalog.routines
     stored = query.calls & routines.functions.keys()
     own = _uses_of((name for name in stored if routines.functions[name].volatility == "volatile"), catalog)
-    has_effects = own.written or Role.EFFECT in reach_of(query, routines).volatility
+    has_effects = own.written or Role.EFFECT in volatility_with_views(reach_of(query, routines), catalog)
     if has_effects and any(isinstance(one, program.Jump) and one.kind != "continue" for one in parts_of(body)):
         raise unsupported("EXIT or RETURN in a loop whose query has effects", "call that function in the loop")
     if own.touched:

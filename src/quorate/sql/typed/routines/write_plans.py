@@ -173,7 +173,7 @@ def _whole_new_rows(change: nodes.Change, table: Relation, scope: Scope) -> str:
 
 def _new_values(assignments: nodes.Assignments, table: Relation, scope: Scope) -> dict[str, str]:
     values = {}
-    for names, term in assignments:
+    for names, term in changes.in_table_order(assignments, table, scope):
         columns = [_column(table, name) for name in names]
         if len(names) > 1 and isinstance(term, nodes.Subquery):
             rows = at_most_one(scope.rows(term.query)).plain()

@@ -25,8 +25,9 @@ def refuse_namesakes(editor: Editor, text: str, *, heeds_case: bool) -> None:
     for name in reader.listed(reader.table_name):
         if (entry := editor.catalog.by_name.get(folded(name))) is None:
             continue
-        if is_temporary and editor.schema_of(name) != "temp":
-            raise unsupported(f'a temporary {kind} with the name of the permanent "{name}"', "choose another name")
+        has_other_schema = bool(is_temporary) != (editor.schema_of(name) == "temp")
+        if has_other_schema and (is_temporary or (verb, kind) == ("create", "table")):
+            raise unsupported(f'the name "{name}" for both a temporary and a permanent {kind}', "choose another name")
         if heeds_case and is_conditional:
             require_spelling(name, entry.name)
         if heeds_case and verb == "alter":

@@ -130,6 +130,12 @@ def _with_comments(definition: str, old: TableDefinition) -> str:
     return with_note(definition, view.name, replace(view, columns=columns, comment=old.comment))
 
 
+def _may_replace(old: ColumnDefinition, new: ColumnDefinition) -> bool:
+    """A view keeps a length or a scale that PostgreSQL has dropped, as after `max`."""
+    is_comparable = old.type.modifiers and new.type.modifiers
+    return (old.name, old.type.name) == (new.name, new.type.name) and (old.type == new.type or not is_comparable)
+
+
 def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_temporary: bool) -> None:
     """Run CREATE VIEW."""
     may_exist, name = parser.take("if not exists"), parser.table_name()
@@ -144,15 +150,14 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
     text = _new_view_text(editor, TableDefinition(name, "view", columns, query=parser.source(start)))
     if replaces and folded(name) in editor.catalog.by_name:
         old = editor.find(name, "view")
-        before, after = (
-            [(one.name, TEXT if one.type.name == TEXT.name else one.type) for one in view.columns]
-            for view in (old, read_view(f"CREATE VIEW {text}"))
-        )
-        if old.is_typed and after[: len(before)] != before:
+        after = read_view(f"CREATE VIEW {text}").columns
+        if old.is_typed and (len(after) < len(old.columns) or not all(map(_may_replace, old.columns, after))):
             raise sql_error(
                 "42P16", f'the columns of the view "{name}" cannot be dropped, renamed or given other types'
             )
         editor.rewrite(old.name, _with_comments(f"CREATE VIEW {text}", old))
+        if old.is_typed and any(one.type != new.type for one, new in zip(old.columns, after, strict=False)):
+            recompile_users(editor, old.name)
         follow_whole_rows(editor, old.name)
         refuse_unpopulated_in_triggers(editor)
     else:

@@ -8,7 +8,7 @@ from quorate.sql.typed.operands import Value, coerced
 from quorate.sql.typed.relations import Relations, TypedColumn
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.type_oids import numbers_of_column
-from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, INT8, TEXT, VECTOR_TYPES, SqlType
+from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, INT8, TEXT, VECTOR_TYPES, SqlType, labels_of
 
 _FROM_ZERO: Final = (0,)
 """The modifiers of an array that was a vector, and therefore begins at 0. Its elements have no modifiers."""
@@ -65,7 +65,10 @@ def type_of(value: Value, relations: Relations | None) -> Value:
     if value.type.element.name == "record":
         raise unsupported("pg_typeof of a whole row")
     column = TypedColumn("", value.announced or value.type, collation=value.collation, is_varchar=value.is_varchar)
-    oid = numbers_of_column(column, relations.enums() if relations else {}).oid
+    enums = relations.enums() if relations else {}
+    if (labels := labels_of(value.collation)) and list(enums.values()).count(labels) > 1:
+        raise unsupported("pg_typeof of an enum that has the labels of another one", "query pg_attribute")
+    oid = numbers_of_column(column, enums).oid
     # The argument is still computed, because it may be an aggregate or have effects.
     return coerced(Value(f"iif({value.sql} IS NULL, {oid}, {oid})", INT4), SqlType("regtype"))
 
