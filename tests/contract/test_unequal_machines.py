@@ -7,6 +7,7 @@ import pytest
 from quorate.backups import Repository, open_objects
 from quorate.kernel.errors import UsageError
 from quorate.process.maintenance import groups_of
+from quorate.runtime import authority
 from tests.contract.test_own_backups import status_of
 
 
@@ -120,3 +121,10 @@ def test_a_restore_test_that_fails_on_another_machine_is_reported(make_cluster, 
     block.write_bytes(intact)
     assert quorate_command("backup", "test", str(repository)).returncode == 0
     cluster.wait(lambda: status_of(cluster).get("backup_problems") == [], "end of the report")
+
+
+def test_an_expired_authority_issues_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(authority, "_AUTHORITY_DAY_COUNT", -0.5)
+    authority.create_authority(tmp_path)
+    with pytest.raises(UsageError, match="expired on"):
+        authority.issue(tmp_path, "node-1", [], 30)

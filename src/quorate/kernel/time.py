@@ -51,4 +51,6 @@ def parse_span(span: TimeSpan, what: str) -> float:
         return span.total_seconds()
     if isinstance(span, str) and (match := _TEXT.fullmatch(span)):
         return float(match[1]) * _UNITS_S[match[2]]
+    if isinstance(span, str) and span.isdigit():
+        raise UsageError(f'{what} must be a time with a unit, such as "{span}s" or "{span}d", got {span!r}')
     raise UsageError(f'{what} must be a number of seconds, a timedelta, or text like "5m", got {span!r}')

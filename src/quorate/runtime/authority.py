@@ -32,6 +32,7 @@ def create_authority(directory: Path) -> None:
 def issue(directory: Path, name: str, hosts: Sequence[str], day_count: int) -> None:
     """Write a certificate, or renew it if it exists."""
     signer, path = _signer(directory), directory / f"{name}.pem"
+    _require_unexpired(directory, signer)
     revoked = {entry.serial_number for one in _lists(directory) for entry in one}
     old = _certificates(path)[:1]
     keeps_key = path.exists() and not any(one.serial_number in revoked for one in old)
@@ -66,8 +67,7 @@ def revoke(directory: Path, names: Sequence[str]) -> None:
             if one.public_key() == found[0].public_key():
                 entries[one.serial_number] = x509.RevokedCertificateBuilder(one.serial_number, now).build()
     # An expired list would refuse all certificates.
-    end = getattr(authority, "not_valid_after_utc", None) or authority.not_valid_after  # the latter before version 42
-    span = now - dt.timedelta(days=1), end
+    span = now - dt.timedelta(days=1), _end_of(authority)
     draft = x509.CertificateRevocationListBuilder(authority.subject, *span, [], list(entries.values()))
     draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     draft = draft.add_extension(x509.CRLNumber(len(entries)), critical=False)
@@ -88,6 +88,20 @@ def _signer(directory: Path) -> ec.EllipticCurvePrivateKey:
     if not any(one.public_key() == key.public_key() for one in _certificates(directory / "ca.pem")):
         raise UsageError(f"{directory}/ca.key does not belong to ca.pem; copy the key of the current authority there")
     return key
+
+
+def _end_of(certificate: x509.Certificate) -> dt.datetime:
+    end: dt.datetime | None = getattr(certificate, "not_valid_after_utc", None)  # since version 42
+    return end or certificate.not_valid_after.replace(tzinfo=dt.UTC)
+
+
+def _require_unexpired(directory: Path, signer: ec.EllipticCurvePrivateKey) -> None:
+    end = max(_end_of(one) for one in _certificates(directory / "ca.pem") if one.public_key() == signer.public_key())
+    if end < dt.datetime.now(dt.UTC):  # noqa: TID251
+        raise UsageError(
+            f"the authority in {directory} expired on {end:%Y-%m-%d}, so its certificates are refused; "
+            "create a new one in an empty directory, and replace the files of all nodes and clients"
+        )
 
 
 def _lists(directory: Path) -> list[x509.CertificateRevocationList]:
