@@ -27,6 +27,7 @@ from tests.sim.healing import (
     test_backups_while_healing,
     test_file_logins,
     test_lost_peers,
+    test_odd_node,
     test_refill_during_move,
     test_spares,
 )
@@ -53,12 +54,15 @@ def founding(seed, _monkeypatch):
 
 
 def healing(seed, _monkeypatch):
-    if seed % 6 == 3:
-        test_refill_during_move.lose_a_disk_during_a_move(seed)
-    elif seed % 6 == 4:
-        test_file_logins.lose_passwords(seed)
-    elif seed % 6 == 5:
-        test_lost_peers.lose_peers(seed)
+    special = (
+        test_refill_during_move.lose_a_disk_during_a_move,
+        test_file_logins.lose_passwords,
+        test_lost_peers.lose_peers,
+        test_odd_node.stay_away,
+        test_odd_node.fail_over_with_one_limit,
+    )
+    if seed % 2:
+        random.Random(seed).choice(special)(seed)
     else:
         test_spares.heal_under_partitions(seed)
 

@@ -80,7 +80,7 @@ def status(access: Access) -> None:
             console.print(f"backups: {line}", highlight=False, soft_wrap=True)
     for info in infos:
         kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
-        for problem in (one for kind in (*kinds, "login_problems") for one in info.get(kind, ())):
+        for problem in (one for kind in (*kinds, "login_problems", "overruled_settings") for one in info.get(kind, ())):
             console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
         if port := info.get("postgresql_address"):
             line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"

@@ -139,6 +139,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     protect_calls: str = "off"
     # Where the node's file would let in more clients than the cluster does.
     login_problems: list[str] = []
+    # Where the files of other nodes prevail over this one.
+    overruled_settings: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.
     deadlines: list[str] = []
     # The oldest ticket that waits in the PostgreSQL of an application.

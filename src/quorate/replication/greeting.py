@@ -41,6 +41,9 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
     lost: tuple[NodeId, ...] = ()
     # Its peer address, for members that have forgotten it.
     address: str = ""
+    # From its file, or 0 if that has no such table; see `server/deleting_settings.py`.
+    eviction_digest: int = 0
+    keep_s: float = 0
 
     @property
     def is_fit(self) -> bool:

@@ -5,7 +5,8 @@ from itertools import islice
 from typing import Final
 
 from quorate.replication import Group
-from quorate.server.config import Config
+from quorate.server.deleting_settings import is_eviction_shared
+from quorate.server.part import PartContext
 from quorate.server.raft_recovery import SYSTEM_DB
 from quorate.store import OK, Answer, Command, KeyValueStore, maxmemory
 
@@ -32,19 +33,25 @@ class Evictor:
         self._is_reporting = False
         # The leader's command in flight.
         self._step: Answer | None = None
+        # The settings of the file when this node last did not lead.
+        self._filed_before_leading: dict[str, str] | None = None
         group.on_batch = self._before_write
 
     @property
     def _may_write(self) -> bool:
         return self._group.leader is not None and not self._group.is_stopped and self._state.format >= 3
 
-    def look(self, config: Config) -> None:
+    def look(self, context: PartContext) -> None:
         """Report reads; as the leader, apply a changed configuration file and continue the background work."""
         self._allowed_count += _KEYS_PER_LOOK
         self._report()
+        filed = context.config.eviction.settings
+        if not self._group.is_leader or self._filed_before_leading is None:
+            self._filed_before_leading = filed
         if self._group.is_leader and self._may_write and self._step is None:
-            filed = config.eviction.settings
-            if filed != self._state.eviction.state.filed:
+            was_reloaded = filed != self._filed_before_leading
+            is_new = filed != self._state.eviction.state.filed
+            if is_new and (was_reloaded or is_eviction_shared(context, self._group.configuration.voters)):
                 self._propose(
                     [maxmemory.MAXMEMORY, b"FILE", *(text.encode() for pair in filed.items() for text in pair)]
                 )

@@ -25,6 +25,7 @@ from quorate.server.backup_duty import describe_backups
 from quorate.server.backup_relay import BackupRelay
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
+from quorate.server.deleting_settings import report_settings
 from quorate.server.early_requests import EarlyRequests
 from quorate.server.eviction_view import EvictionView
 from quorate.server.exports import Exports
@@ -165,6 +166,7 @@ class Node:
     async def start(self) -> None:
         """Recover the node and join the cluster. The message of a StorageError or OSError says what to do."""
         context = self._context = await self._open_log()
+        report_settings(context)
         if self.watches_splits and self.config.design.name == "raft" and not self.config.audit:
             context.splits = self._splits = SplitWatch(self.env, self.links, self.members.peers)
             self.on_info.append(self._splits.describe)
@@ -303,6 +305,7 @@ class Node:
         if config.log.slow_request_ms != self.config.log.slow_request_ms:  # otherwise CONFIG SET stays in effect
             self.timings.slow_us = max(-1, config.log.slow_request_ms * 1_000)
         self.config = self.context.config = config
+        report_settings(self.context)
         self.links.config = replace(self.links.config, compress=config.compress)
         for group in [self.audit.group] if self.audit else [replica.group for replica in self.replicas.values()]:
             group.config.request_timeout = config.request_timeout

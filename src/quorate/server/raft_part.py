@@ -327,7 +327,7 @@ class Replica(Part):
         self.parked_writes.look()
         self._leases.look(self.context.relies_on_lease, self.long_commands.total_ns)
         self._throttle.look()
-        self._evictor.look(self.context.config)
+        self._evictor.look(self.context)
         self._catch_up.look()
         if self._uncompacted_index and not self._catch_up.is_holding and not self._lock.locked():
             self._compact(self._uncompacted_index)

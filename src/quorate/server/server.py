@@ -18,6 +18,7 @@ from quorate.server.config import Config, Limits, parse_address
 from quorate.server.config.loader import users_in
 from quorate.server.console.application import Application
 from quorate.server.deadlines import deadline_alerts
+from quorate.server.deleting_settings import overruled_settings
 from quorate.server.drills import Drills
 from quorate.server.file_logins import FileLogins
 from quorate.server.history import History
@@ -150,6 +151,7 @@ class Server:
     def _status(self) -> NodeInfo:
         info = self.node.info()
         info.counters["failed_runs"] = self._census.failed_run_count()
+        info.overruled_settings = list(overruled_settings(self.node.context, self.node.first.configuration.voters))
         return info
 
     def _describe_calls(self, info: NodeInfo) -> None:

@@ -8,7 +8,7 @@ A tombstone that was purged here and arrives again from another replica is ignor
 value, whatever its age.
 
 Danger: with `grace`, a replica that misses a delete for longer than the grace period brings the value back, as in every
-such design. With `repair` it does not: a purge waits until all owners agree.
+such design, unless the host sets `is_owner_behind`. With `repair` a purge waits until all owners agree.
 
 Source      Cassandra (gc_grace_seconds), Scylla (tombstone_gc), Riak (reap needs all primaries).
 """
@@ -58,6 +58,8 @@ class Tombstones:
     _step: Step
     # Since the start of this node.
     purged_count: int = 0
+    # Set by the host while an owner may have missed deletes. Age alone then ends no tombstone.
+    is_owner_behind: bool = False
     _by_key: dict[bytes, Tombstone] = field(default_factory=dict)
     # Heap of (deletion time, key): tombstones that only need to reach an age. May contain outdated entries.
     _purgeable: list[tuple[int, bytes]] = field(default_factory=list)
@@ -136,6 +138,8 @@ class Tombstones:
     def take_due(self) -> list[bytes]:
         """Forget the tombstones that are due, and return their keys. Complexity: O(due · log tombstones)."""
         due: list[bytes] = []
+        if self.is_owner_behind and self._config.purge == "grace":
+            return due
         limit_ms = ((self._step.wall_ns or 0) - self.purge_age) // _NS_PER_MS
         for _ in range(_PURGE_COUNT_MAX):
             if not self._purgeable or self._purgeable[0][0] >= limit_ms:
@@ -168,7 +172,8 @@ class Tombstones:
             return False
         wall_ns = self._step.wall_ns
         is_old = wall_ns is not None and deleted_ms < (wall_ns - self.purge_age) // _NS_PER_MS
-        return self.was_purged(key, hash_key(cell)) or (is_old and self._config.purge == "grace")
+        is_due = is_old and self._config.purge == "grace" and not self.is_owner_behind
+        return self.was_purged(key, hash_key(cell)) or is_due
 
     def may_have_purged(self, stamp: HybridStamp) -> bool:
         """Return whether a tombstone with this stamp may have been purged."""

@@ -72,8 +72,8 @@ class Replication(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # When tombstones are purged. grace: when older than `tombstone_grace_s`; repair: when all owners have since agreed
     # on the range; never.
     purge: str = "grace"
-    # Age at which tombstones are purged, seconds. A node that is down for longer must be removed, or deleted keys come
-    # back.
+    # Age at which tombstones are purged, seconds. Purges pause while a node is unreachable, and then for this time, but
+    # at most 6 hours. Deleted keys come back only if anti-entropy has not repaired that node by then.
     tombstone_grace_s: int = 10 * 24 * 3600
     # Compare copies in the background and repair differences.
     anti_entropy: bool = True

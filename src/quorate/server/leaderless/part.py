@@ -51,6 +51,7 @@ from quorate.store import Caller, Reply, ReplyError, leaderless
 log = logging.getLogger("quorate.leaderless")
 
 _TICK_INTERVAL: Final = seconds(1)
+_CATCH_UP_SPAN_MAX: Final = seconds(6 * 3_600)
 _KEY_OVERHEAD_BYTES: Final = 300
 _NOT_YET: Final = ReplyError(
     "UNREACHABLE", "this node does not know yet which nodes hold the keyspace; nothing was done"
@@ -83,6 +84,7 @@ class LeaderlessReplica(KeyspacePart):
         self._agreement = Agreement(context, name, lambda: (self.topology, self.settled_version))
         # Whether this node lacks cells that it had acknowledged; see `refill.py`.
         self.is_refilling = False
+        self._keeps_tombstones_until = 0
         self.listing: KeyListing | None = None
         # Called with the key of each changed cell, if set.
         self.on_stored: Callable[[bytes], None] | None = None
@@ -180,9 +182,19 @@ class LeaderlessReplica(KeyspacePart):
     def _tick(self) -> None:
         if not self._is_stopped and not self.context.failed.done():
             clock = self.context.clock
+            self._keep_tombstones_for_absent_owners()
             self._call(Tick(clock.wall_ns(), clock.is_checked, is_doubted=clock.has_leapt or not clock.is_checked))
             if self.listing is not None:
                 self.listing.look()
+
+    def _keep_tombstones_for_absent_owners(self) -> None:
+        """Suspend purges while an owner is away, and until anti-entropy has had time to give it the deletes."""
+        assert self.machine is not None, "only a part with a machine ticks"
+        state = self.machine.leaderless
+        now = self.context.env.clock.now()
+        if not all(map(self.context.links.is_up, state.owners.peers)):
+            self._keeps_tombstones_until = now + min(state.tombstones.purge_age, _CATCH_UP_SPAN_MAX)
+        state.tombstones.is_owner_behind = now < self._keeps_tombstones_until
 
     def look(self) -> None:
         """Adopt the topology in the cluster's settings if it is newer; on the leader, write one if it is due."""
