@@ -146,3 +146,18 @@ async def test_a_broken_repository_delays_a_stop_only_briefly(bed: Bed, keepers,
     await bed.run("INCR a")
     await asyncio.wait_for(keepers.stop(1), 9)
     assert "the end of the log is not archived" in caplog.text
+
+
+@simulated()
+async def test_a_keeper_that_fails_without_a_quorum_passes_the_duty_on_when_that_is_back(bed: Bed, keepers):
+    keepers.bed = bed
+    await asyncio.sleep(5)
+    keeper = keepers.started[-1]
+    bed.world.partitions.split([[host] for host in bed.cluster.hosts])
+    keepers.broken = {keeper}
+    node = keepers.nodes[keeper]
+    node.config = replace(node.config, backups=Backups("memory", every="1h"))  # starts the work again
+    await asyncio.sleep(14)
+    bed.world.partitions.heal()
+    await asyncio.sleep(10)
+    assert keepers.started[-1] != keeper

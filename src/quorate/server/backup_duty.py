@@ -109,11 +109,12 @@ class BackupDuty:
             log.info("this node now takes the backups to %s", settings.repository)
             if failure := await self._keep(work, settings):
                 await self.note("log", failure)
-                with suppress(QuorateError):
-                    await self._free(self._own)
                 for _ in range(round(_REST_S / _LOOK_S)):
-                    if settings == self._settings():
-                        await asyncio.sleep(_LOOK_S)
+                    with suppress(QuorateError):  # repeated, because the failure may be the lack of a quorum
+                        await self._free(self._own)
+                    if settings != self._settings():
+                        break
+                    await asyncio.sleep(_LOOK_S)
 
     async def _keep(self, work: Callable[[Backups], Awaitable[None]], settings: Backups) -> str:
         """Run the work while it is due; return why it has failed, if it has."""

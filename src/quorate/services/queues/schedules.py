@@ -214,6 +214,11 @@ class Schedule(Worker):
                 await asyncio.sleep(RETRY_S)
         await super()._work(lease_s)
 
+    async def _recover(self) -> None:
+        """Store the plan again after FLUSHALL, or a restore to a time before it. `unschedule` leaves the queue."""
+        if not self._is_unscheduled and not await self.queue.db.execute("EXISTS", self.queue.key):
+            await self.queue.db.run(self._store_plan)
+
     async def next_work_ms(self) -> int | None:
         """Return the time of the next tick or retry, because the alarms before it only read the clocks."""
         plan = await _read_plan(self.queue.db, self.queue)

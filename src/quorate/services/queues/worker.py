@@ -134,18 +134,25 @@ class Worker(Stoppable):
     async def _work(self, lease_s: float) -> None:
         db, key = self.queue.db, self.queue.key
         worker_threads.set(self.threads)
+        has_failed = False
         while self.concurrency and not db.is_closed:
             name = b"%016x" % db.executor.rng.getrandbits(64)
             if isinstance(db.executor, RemoteExecutor):
                 name = messages.REMOTE_WORKER + name[1:]
             try:
+                if has_failed:
+                    await self._recover()
                 async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
                     self._shift = _Shift(self, name, held)
                     await self._shift.run()
             except QuorateError as error:
                 log.warning("%s starts again: %s", self.title, error)
+                has_failed = True
                 await asyncio.sleep(RETRY_S)
+
+    async def _recover(self) -> None:
+        """Prepare the next shift after an error, which may have been the loss of all data."""
 
 
 def _error_text(error: BaseException) -> bytes:
