@@ -13,7 +13,7 @@ from quorate.process.backup_process import take_backups
 from quorate.process.mount import require_mount
 from quorate.process.postgresql_port import PostgresqlPort
 from quorate.runtime import Certificates, report_ready
-from quorate.server import BackupDuty, Config, Server, changed_keys, with_longest_keep, with_reloadable
+from quorate.server import BackupDuty, Config, Server, changed_keys, with_reloadable
 from quorate.store import OK, Answer, Reply
 
 log = logging.getLogger("quorate.process")
@@ -57,7 +57,7 @@ class Lifecycle:
         node.failed.add_done_callback(lambda _failed: self._stop())
         report_ready()
         following = node.env.background.keep(self._follow_certificates, "follow the certificates")
-        duty = BackupDuty(node.members, lambda: with_longest_keep(node.context, node.first.configuration.voters))
+        duty = BackupDuty(node.members, self._server.backup_settings)
         backups = node.env.background.keep(lambda: take_backups(node, duty), "take backups")
         await self._is_stopping.wait()
         following.cancel()

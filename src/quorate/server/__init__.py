@@ -33,7 +33,6 @@ from quorate.server.config import (
     users_in,
     with_reloadable,
 )
-from quorate.server.deleting_settings import with_longest_keep
 from quorate.server.event_log import EventLog
 from quorate.server.founding import FOUNDING_FILE, write_founding
 from quorate.server.healing import petition

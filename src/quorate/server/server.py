@@ -14,11 +14,11 @@ from quorate.doors.http import HttpConfig, HttpServer, Overview
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.kernel.deprecation import old_code
-from quorate.server.config import Config, Limits, parse_address
+from quorate.server.config import Backups, Config, Limits, parse_address
 from quorate.server.config.loader import users_in
 from quorate.server.console.application import Application
 from quorate.server.deadlines import deadline_alerts
-from quorate.server.deleting_settings import overruled_settings
+from quorate.server.deleting_settings import overruled_settings, with_longest_keep
 from quorate.server.drills import Drills
 from quorate.server.file_logins import FileLogins
 from quorate.server.history import History
@@ -147,6 +147,10 @@ class Server:
         if self._resp is not None:
             count -= len(self._resp.connections)
         return count
+
+    def backup_settings(self) -> Backups:
+        """Return the settings with which this node takes the backups."""
+        return with_longest_keep(self.node.context, self.node.first.configuration.voters)
 
     def _status(self) -> NodeInfo:
         info = self.node.info()

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from quorate.server import Backups, Keyspace, Replication, with_longest_keep
+from quorate.server import Backups, Keyspace, Replication
 from quorate.server.config.schema import Eviction
 from quorate.server.eviction import Evictor
 from quorate.server.leaderless.part import LeaderlessReplica
@@ -57,11 +57,11 @@ def test_the_longest_keep_applies():
     with running(keyspaces={}, group_count=1) as bed:
         for node, keep in ((1, "6m"), (2, "180d"), (3, "180d")):
             reload(bed, node, backups=Backups("saved", keep=keep))
-        assert with_longest_keep(bed.node(1).context, (1, 2, 3)).seconds("keep") == 180 * 86_400
+        assert bed.servers[1].backup_settings().seconds("keep") == 180 * 86_400
         assert overruled(bed) == [1]
         for node in (2, 3):
             reload(bed, node, backups=Backups("saved", keep="6m"))
-        assert with_longest_keep(bed.node(1).context, (1, 2, 3)).keep == "6m"
+        assert bed.servers[1].backup_settings().keep == "6m"
 
 
 def stay_away(seed):

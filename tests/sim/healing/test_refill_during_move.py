@@ -30,6 +30,21 @@ def test_the_successor_gets_the_keys_that_returned_during_the_move(monkeypatch, 
         assert bed.node(4).keyspaces["carts"].living_count == key_count
 
 
+def test_a_refill_and_a_move_do_not_wait_for_each_other_if_the_leaver_is_dead():
+    with running(3, 1, keyspaces={"carts": KEYSPACES["carts"]}, group_count=1, replace_ms=0) as bed:
+        bed.members("SPARE", *bed.addresses(4))
+        bed.write(2, 12)
+        leaver, victim = (node for node in (1, 2, 3) if node != bed.leader())
+        bed.wipe(victim)
+        bed.until(lambda: victim in bed.live() and "keyspaces back" in bed.problems(victim), step_s=0.05)
+        bed.host_of(leaver).power_cut()
+        bed.wait(4)
+        assert bed.node(victim).keyspaces["carts"].is_refilling
+        bed.members("REPLACE", leaver, "FORCE")
+        bed.until(bed.is_healed)
+        bed.check(victim)
+
+
 def unrepaired(stream_rate):
     replication = Replication(by="leaderless", anti_entropy=False, hint_count_max=0, stream_rate=stream_rate)
     return {"carts": Keyspace(prefix="cart:", replication=replication)}
