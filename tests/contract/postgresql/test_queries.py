@@ -82,6 +82,7 @@ def test_a_volatile_function_runs_as_in_postgresql(sql, peer, text):
     "text",
     [
         "SELECT lag(nextval('s')) OVER (ORDER BY name) FROM a",
+        "SELECT string_agg(DISTINCT nextval('s')::text, ',') FILTER (WHERE g = 1) FROM a",
         "SELECT 0 < ANY (SELECT nextval('s') FROM a)",
         "SELECT nextval('s'), random() FROM a ORDER BY 2 LIMIT 1 FOR UPDATE",
         "SELECT row_number() OVER () FROM numbered LIMIT 2",

@@ -53,6 +53,9 @@ SELECT count(*) FROM (SELECT g FROM a GROUP BY g HAVING nextval('s') > 1 AND cou
 SELECT sum(nextval('s')), sum(nextval('s')), array_agg(DISTINCT nextval('s')) IS NULL FROM b WHERE id = 1
 SELECT array_agg(nextval('s') ORDER BY name) FROM a
 SELECT sum(nextval('s')) FILTER (WHERE g = 1), sum(nextval('s')) FILTER (WHERE g = 1) FROM a
+SELECT array_agg(nextval('s') ORDER BY nextval('s') DESC), sum(nextval('s') ORDER BY -nextval('s')) > 0 FROM a
+SELECT array_agg(nextval('s') ORDER BY name) FILTER (WHERE g = 1) FROM a
+SELECT g, count(DISTINCT nextval('s')) FILTER (WHERE id > 1) FROM a GROUP BY g ORDER BY g
 SELECT setval('s', max(id)) FROM a
 SELECT nextval('s'), rank() OVER (ORDER BY n) FROM a ORDER BY name
 SELECT nextval('s'), rank() OVER (ORDER BY name) FROM a

@@ -274,8 +274,10 @@ def _place_aggregate(call: nodes.FunctionCall, scope: Scope) -> None:
     if facts.has(operands, Role.AGGREGATE | Role.WINDOW, level):
         raise sql_error("42803", "an aggregate function cannot contain another one, or a window function")
     scope.refuse_sets(operands, "an aggregate")
-    if call.condition and (call.is_distinct or call.order) and facts.has(call.arguments, Role.EFFECT):
-        raise unsupported("a function with effects in a sorted aggregate with FILTER", "call it in a subquery")
+    # SQLite may compute an argument again to sort by it.
+    is_sort_key = facts.has(call.order, Role.EFFECT) or (call.is_distinct and folded(call.name).endswith("_agg"))
+    if call.condition and is_sort_key and facts.has(call.arguments, Role.EFFECT):
+        raise unsupported("a function with effects in the order of an aggregate with FILTER", "call it in a subquery")
     facts.note_mark(call, Mark(Role.AGGREGATE, level))
     owner.has_aggregate = True
     if owner is not scope:

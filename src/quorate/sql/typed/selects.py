@@ -256,6 +256,9 @@ class _Clauses:
         return self.facts.has(term, Role.VOLATILE, level) or bool(self._own(term, Role.SET))
 
     def _add_groups(self, stages: Stages, everything: object) -> None:
+        for call in self._own(self.after_grouping, Role.AGGREGATE):
+            for key in call.order:  # one that repeats an argument has its value
+                stages.share([one for one in call.arguments if self.facts.is_same(one, key.term)], key.term)
         if self._own(_terms(self.group), Role.SET):
             stages.compute(self._own(everything, Role.SET), everything)
         aggregates = self._own(self.after_grouping, Role.AGGREGATE)

@@ -80,7 +80,13 @@ def as_source(scope):
 def for_each_row(scope):
     table, rows = _any_table(scope)
     shown = scope.dice.choice(
-        [NEXT, f"sum({NEXT})", f"(SELECT {NEXT})", f"DISTINCT {NEXT} / 2", f"{NEXT}, currval('counter')"]
+        [
+            NEXT,
+            f"sum({NEXT} ORDER BY {NEXT})",
+            f"(SELECT {NEXT})",
+            f"DISTINCT {NEXT} / 2",
+            f"{NEXT}, currval('counter')",
+        ]
     )
     return words(f"SELECT {shown} FROM {table} e", where(rows.local()))
 
