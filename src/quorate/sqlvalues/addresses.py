@@ -10,7 +10,7 @@ from quorate.sqlvalues.types import SqlType, uncertain
 
 # PostgreSQL also reads leading zeros, a final dot, and a network without its last bytes.
 _BYTE: Final = r"0*+(?:25[0-5]|2[0-4]\d|1?\d?\d|(?<=0))"
-_MAY_BE_ADDRESS: Final = re.compile(rf"(?:{_BYTE}\.){{3}}{_BYTE}\.?|[\d.]+/\d+").fullmatch
+_MAY_BE_ADDRESS: Final = re.compile(rf"\A(?:(?:{_BYTE}\.){{3}}{_BYTE}\.?|[\d.]++/\d++)").fullmatch
 
 
 class _Inet(NamedTuple):

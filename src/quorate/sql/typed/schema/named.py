@@ -59,6 +59,8 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
     else:
         while word := parser.take("with", "cascade", "schema", "version"):
             parser.place += word in ("schema", "version") and bool(parser.word)
+    if may_exist and name in editor.catalog.named(kind):  # the lock would make the transaction a migration
+        return
     editor.lock()
     if not (may_exist and name in editor.catalog.named(kind)):
         _store(editor, kind, NamedDefinition(name, tuple(values)))
