@@ -10,6 +10,10 @@ from quorate.lab.prove.serial_orders import _POLLS, _all_orders, serial_orders
 from tests.searches import sized
 
 
+def next_of(ready, sleepers):
+    return min(ready, key=lambda one: (one in sleepers, one[0] != "t"))
+
+
 def run(programs, outcomes, beginning, sleepers):
     """Run programs that read, write, start others, and let tasks run. Tasks are numbered as they start."""
     roles = {"1": "1", "2": "2"}
@@ -19,7 +23,7 @@ def run(programs, outcomes, beginning, sleepers):
     while ready := tuple(one for one in left if left[one]):
         if name in ready:
             ready = tuple(one for one in ready if one == name or (verb == "wait" and one[0] == "t"))
-        name = beginning[len(moves)] if len(moves) < len(beginning) else min(ready, key=lambda one: one in sleepers)
+        name = beginning[len(moves)] if len(moves) < len(beginning) else next_of(ready, sleepers)
         assert name in ready
         verb, cell = left[name].pop(0)
         role = roles[name]
@@ -47,7 +51,7 @@ def outcomes_of(search, programs):
 
 @pytest.mark.slow
 def test_the_chosen_orders_have_the_outcomes_of_all():
-    for seed in range(sized(quick=100, soak=3_000)):
+    for seed in range(sized(quick=400, soak=3_000)):
         rng = random.Random(seed)
         programs = {}
         for name in "12abcd":

@@ -1,7 +1,14 @@
 """Chooses the serial orders with which a race is compared: one of each class of orders that have the same outcome.
 
-Two requests with three tasks each have 2,520 serial orders, but most of them only swap tasks without a conflict. So
-this is the search of `Orders`, with a whole request or task as one step.
+Two requests with three tasks each have 2,520 serial orders, but most of them only swap tasks without a conflict. Here a
+whole request or task is one step. `Orders` would miss outcomes, because such a step accesses other things when it has
+read other values. So this search tries each actor at each place, with two exceptions:
+
+- An actor *sleeps* if it was tried at an earlier place, and no step since then conflicts with it.
+- No other actor is tried in place of a step with which no later one conflicts, in any run. That is known only where
+  none sleeps, because only there the runs cover all that can follow.
+
+These are known as sleep sets and persistent sets.
 """
 
 from collections import deque
@@ -9,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from typing import Final, TypeAlias
 
-from quorate.lab.prove.orders import Access, Move, Order, Orders, Sleepers
+from quorate.lab.prove.orders import Access, Move, Order, Sleepers, still_asleep
 from quorate.lab.prove.points import Point
 
 SerialRun: TypeAlias = Callable[[Order, Sleepers], Sequence[Move]]
@@ -35,23 +42,32 @@ def kept_orders(actor: str, point: Point, *, is_polling: bool) -> set[str]:
 
 def serial_orders(run: SerialRun) -> Iterator[Order]:
     """Make one serial run after the other, and yield the beginning of each."""
-    orders = Orders()
-    # For an order of whole requests and tasks, the actors of their steps.
-    steps: dict[Order, Order] = {(): ()}
-    for whole_beginning, sleepers in orders:
-        beginning = steps[whole_beginning[:-1]] + whole_beginning[-1:]
+    beginnings: deque[Order] = deque([()])
+    # For each place: who sleeps there or has already continued it.
+    tried: dict[Order, Sleepers] = {}
+    branched: set[Order] = set()
+    while beginnings:
+        beginning = beginnings.popleft()
+        sleepers = tried.get(beginning[:-1], {})
         moves = run(beginning, sleepers)
         yield beginning
         parts = [list(own) for _, own in groupby(moves, key=lambda move: move.actor.partition(".")[0])]
         if not _are_whole(parts):
             yield from _all_orders(run)
             return
-        done: Order = ()
-        for part in parts:
-            longer = (*done, part[0].actor)
-            steps[longer] = steps[done] + tuple(move.actor for move in part)
-            done = longer
-        orders.learn(whole_beginning, [_as_one(part) for part in parts])
+        steps = [_as_one(part) for part in parts]
+        place: Order = ()
+        for index, step in enumerate(steps):
+            if len(place) >= len(beginning) - 1:
+                if step.actor in sleepers:
+                    break
+                tried[place] = {**sleepers, step.actor: step.access}
+                sleepers = still_asleep(sleepers, step)
+            is_contested = any(step.access.conflicts_with(later.access) for later in steps[index + 1 :])
+            if place not in branched and (is_contested or len(tried[place]) > 1):
+                branched.add(place)
+                beginnings += [(*place, other) for other in step.ready if other not in tried[place]]
+            place += tuple(move.actor for move in parts[index])
 
 
 def _are_whole(parts: list[list[Move]]) -> bool:
