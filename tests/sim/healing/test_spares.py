@@ -131,11 +131,14 @@ def disturb(bed, *, voter_count, round_count):
     voters = bed.node().first.configuration.voters
     assert len(voters) == voter_count
     # Before the reads, which would often find a single copy and repair the others.
-    copies = [bed.node(node).keyspaces["carts"].machine.leaderless.cells for node in voters]
+    states = [bed.node(node).keyspaces["carts"].machine.leaderless for node in voters]
+    copies = [state.cells for state in states]
     for key in bed.acknowledged:
         if key.startswith("cart:"):
             copy_count = sum(key.removeprefix("cart:").encode() in cells for cells in copies)
             assert copy_count >= 2, f"{key} is left with {copy_count} copies"
+    # A suspicion from the partition may expire after it. Reads are then refused until the peers have refuted that.
+    bed.until(lambda: not any(node in state.owners.down for state in states for node in voters), 5)
     bed.check(voters[-1])
 
 
