@@ -65,6 +65,8 @@ class Forwards:
         """Forward a change to a reachable owner."""
         route = self._owners.route(key)
         able = [node for node in route.near if node in route.old_nodes and node not in self._owners.down]
+        if level.startswith("LOCAL_"):  # an owner elsewhere would count the copies of its own data centre
+            able = [node for node in able if node in route.needs(level)[0].nodes]
         if not able:
             # This node coordinates as a stand-in, if that is allowed.
             self._writes.begin(origin, key, change, level=level, context=context, timeout=timeout)

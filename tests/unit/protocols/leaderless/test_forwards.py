@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.kernel import NodeId, Received, marks, milliseconds, seconds
-from quorate.protocols.leaderless import Answered, Bundle, Delete, Failed, Put
+from quorate.protocols.leaderless import Answered, Bundle, Delete, Failed, Place, Put, Topology
 from quorate.protocols.leaderless.messages import Forward, Forwarded
 from quorate.protocols.leaderless.testing import LeaderlessCluster
 
@@ -264,3 +264,17 @@ def test_many_forwards_are_remembered_and_the_oldest_forgotten(cluster: Leaderle
     forward(50)
     forward(4199)
     assert machine.current.refused_count == refused == 4199
+
+
+@pytest.mark.parametrize("level", ["LOCAL_ONE", "LOCAL_QUORUM"])
+def test_another_data_centre_does_not_meet_a_local_level(level):
+    """A later read at the same level would miss the change."""
+    places = tuple(Place(NodeId(node), "east" if node < 4 else "west") for node in range(1, 7))
+    cluster = LeaderlessCluster(6, rule="siblings", topology=Topology(1, places, {"east": 2, "west": 2}))
+    node = outsider_of(cluster)
+    assert isinstance(cluster.put(node, KEY, b"a", level=level), Answered)
+    for owner in (1, 2, 3):
+        cluster.down(owner, at=[node])
+    assert cluster.put(node, KEY, b"b", level=level).code == "UNREACHABLE"
+    assert siblings(cluster) == 1
+    assert isinstance(cluster.put(node, KEY, b"c", level="TWO"), Answered)
