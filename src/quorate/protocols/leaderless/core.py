@@ -317,6 +317,8 @@ class Leaderless(Machine):
                         self.reads.on_written(number, sender)
             case messages.Ask() if self.owners.is_refilling:
                 pass
+            case messages.Ask() if phase < self.owners.phase and not self.owners.holds(part.key):
+                pass  # it may count as an old owner, but have dropped the key; the sender is told the new topology
             case messages.Fetch() if self.owners.is_refilling and not self.owners.streams_while_refilling:
                 pass
             case messages.Ask():

@@ -366,8 +366,18 @@ class Reads:
     def on_topology(self) -> None:
         """Extend unanswered reads to the owners of a newer topology. Complexity: O(reads in flight)."""
         for read in list(self.pending.values()):
-            if not read.is_answered:
+            if read.is_answered:
+                continue
+            if self._owners.is_joint:
                 self._extend(read)
+            else:
+                self._begin_again(read)
+
+    def _begin_again(self, read: PendingRead) -> None:
+        """Forget the answers from during a move, also those in flight: a new owner may not have had the key yet."""
+        del self.pending[read.number]
+        timeout = Duration(max(1, read.deadline - self._step.now))
+        self.begin(read.origin, read.key, level=read.level, at_least=read.at_least, timeout=timeout)
 
     def _extend(self, read: PendingRead) -> None:
         route = self._owners.route(read.key)

@@ -9,6 +9,9 @@ A node settles on the new topology once every node is joint and has gathered its
 it has settled. A removed node that is down is not waited for: the operator must ensure that it does not come back, as
 with Cassandra's `removenode`.
 
+A read may span the end of a move. It must not count both a new owner from before its stream and an old one from after
+its cleanup. So it begins again when its node settles, and a settled node does not answer for keys that it gave away.
+
 A node sends its topologies to any peer in an earlier phase, so one `Reconfigure` on any node is enough. Two plans of
 the same version are either an operator's mistake, or the later attempt replaces a move that cannot finish. The larger
 plan wins. This is safe because no node settles before all nodes are joint on the same plan.
