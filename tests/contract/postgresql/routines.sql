@@ -630,3 +630,33 @@ CREATE FUNCTION counted(item int) RETURNS bigint RETURN (SELECT count(item) FROM
 SELECT counted(NULL)
 CREATE SEQUENCE turn
 UPDATE item SET price = currval('turn'), n = nextval('turn') FROM (SELECT 1) s RETURNING n, price
+
+-- the search path of a function
+CREATE FUNCTION shown() RETURNS text LANGUAGE sql AS $$ SELECT current_setting('search_path') $$
+CREATE FUNCTION bare() RETURNS text SET search_path = '' LANGUAGE sql AS 'SELECT public.shown()'
+CREATE FUNCTION own(k int) RETURNS text SET search_path = public, pg_temp LANGUAGE plpgsql AS $$ BEGIN
+  RETURN concat(bare(), shown(), (SELECT count(*) / k FROM item)); END $$
+SELECT own(1), shown()
+!SELECT own(0)
+SELECT shown()
+BEGIN; SET LOCAL search_path = ''
+SELECT public.own(1)
+ROLLBACK
+CREATE FUNCTION moved() RETURNS text SET search_path = public RETURN set_config('search_path', '', true)
+?SELECT moved()
+
+-- currval beside the defaults of several rows
+CREATE SEQUENCE turn; CREATE TABLE ticket (n bigint DEFAULT nextval('turn'), code text)
+SELECT nextval('turn')
+INSERT INTO ticket (code) VALUES (currval('turn')), (currval('turn')) RETURNING *
+INSERT INTO ticket (code) SELECT currval('turn') RETURNING *
+INSERT INTO ticket (code) SELECT currval('turn') FROM generate_series(1, 3) RETURNING *
+INSERT INTO ticket (code) SELECT nextval('turn') FROM ticket RETURNING *
+INSERT INTO ticket (code) SELECT currval('turn') FROM generate_series(1, 3)
+SELECT * FROM ticket ORDER BY n
+INSERT INTO ticket (code) SELECT lastval() FROM ticket WHERE n < 5 ORDER BY n RETURNING *
+INSERT INTO ticket (code) SELECT currval('turn') UNION ALL SELECT currval('turn') RETURNING *
+CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'
+CREATE TRIGGER pass BEFORE INSERT ON ticket FOR EACH ROW EXECUTE FUNCTION pass()
+INSERT INTO ticket (code) VALUES (currval('turn')), (nextval('turn')) RETURNING *
+INSERT INTO ticket (code) SELECT currval('turn') FROM generate_series(1, 3) RETURNING *

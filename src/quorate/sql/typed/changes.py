@@ -190,7 +190,7 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         columns = columns if names else columns[: len(query.body.rows[0])]
         if len(query.body.rows) == 1 and table.is_typed and _may_use_sequences(query.body, scope):
             return _row_in_order(query.body.rows[0], columns, table, scope)
-        others = _left_out(table, columns)
+        others = _left_out(table, columns, query, scope)
         texts = ", ".join(
             f"({', '.join(_stored(row, columns, scope) + [one.default for one in others])})" for row in query.body.rows
         )
@@ -200,7 +200,7 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
     _check_counts(rows.columns, columns)
     for column in columns:
         _check_writable(column)
-    others, values = _left_out(table, columns), list(map(assigned, rows.columns, columns))
+    others, values = _left_out(table, columns, query, scope), list(map(assigned, rows.columns, columns))
     return columns + others, f"{rows.text(values + [one.default for one in others])} WHERE 1"
 
 
@@ -228,8 +228,13 @@ def _row_in_order(
     return [one for one in columns if not one.is_generated], f"VALUES ({', '.join(_stored(values, columns, scope))})"
 
 
-def _left_out(table: Relation, given: Sequence[TypedColumn]) -> list[TypedColumn]:
-    return [one for one in table.columns.values() if one.has_old_default and one not in given]
+def _left_out(table: Relation, given: Sequence[TypedColumn], rows: nodes.Query, scope: Scope) -> list[TypedColumn]:
+    """Return the columns whose defaults follow the values of each row. SQLite may compute all rows before its own."""
+    others = [one for one in table.columns.values() if one not in given]
+    numbered = [one for one in others if "pg_nextval" in one.default]
+    if numbered and not _may_use_sequences(rows, scope):
+        numbered = []
+    return [one for one in others if one.has_old_default or one in numbered]
 
 
 def _assignments(assignments: nodes.Assignments, table: Relation, alias: str, scope: Scope) -> str:

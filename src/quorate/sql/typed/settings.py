@@ -51,6 +51,8 @@ class SessionSettings:
         self._replaced: dict[str, Any] = {}
         # The application's own settings. Once one was set, it is empty and not missing, even after a rollback.
         self._own_names: set[str] = set()
+        # The `search_path` of the innermost running function that has one.
+        self.path_of_function = ""
 
     @property
     def search_configuration(self) -> str:
@@ -82,8 +84,8 @@ class SessionSettings:
 
     @property
     def has_empty_path(self) -> bool:
-        """Whether `search_path` names no schema."""
-        return self._applied.get("search_path") in ("", '""')
+        """Whether `search_path` names no schema. That of a function hides no table."""
+        return not self.path_of_function and self._applied.get("search_path") in ("", '""')
 
     def apply(self) -> None:
         """Follow the settings, which a commit or a rollback may have changed."""
@@ -117,6 +119,8 @@ class SessionSettings:
             return self._applied.get(name, "")
         if name not in KNOWN_SETTINGS:
             return None
+        if name == "search_path" and self.path_of_function:
+            return self.path_of_function
         return self._of_driver(name) or self._applied.get(name, self._default(name))
 
     def show(self, name: str) -> str:
@@ -151,6 +155,8 @@ class SessionSettings:
     def _checked(self, name: str, value: str | None) -> str | None:
         if name in ("role", "session_authorization") and value in (None, self.user):
             return value
+        if name == "search_path" and self.path_of_function:
+            raise unsupported("changing search_path in a function that has its own", "change it in the caller")
         if known := KNOWN_SETTINGS.get(name):
             if known.check is None:
                 raise sql_error("55P02", f'parameter "{name}" cannot be changed')

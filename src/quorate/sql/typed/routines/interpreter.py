@@ -65,7 +65,7 @@ class Interpreter:
 
     def run(self) -> Cell | RowVariable | None:
         """Run the body, and return what follows RETURN."""
-        with self._services.nested():
+        with self._services.nested(), self._services.with_path(self._function.search_path):
             self._block(program_of(self._function))
         if self._result is None and (self._function.result or self._function.is_for_triggers):
             raise sql_error("2F005", f"control reached the end of the function {self._function.name} without RETURN")

@@ -17,7 +17,7 @@ from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlvalues import TEXT, sql_error
+from quorate.sqlvalues import TEXT, quote_ident, sql_error
 
 CALL_DEPTH_MAX: Final = 24
 """Each level takes some 25 of Python's 1,000 frames."""
@@ -83,6 +83,17 @@ class Services:
             yield
         finally:
             self.state.call_depth -= 1
+
+    @contextmanager
+    def with_path(self, schemas: tuple[str, ...]) -> Iterator[None]:
+        """Apply the `SET search_path` of a function, if it has one."""
+        settings = self.companion.settings
+        outer = settings.path_of_function
+        settings.path_of_function = ", ".join(map(quote_ident, schemas)) or outer
+        try:
+            yield
+        finally:
+            settings.path_of_function = outer
 
     @contextmanager
     def in_trigger(self) -> Iterator[None]:
