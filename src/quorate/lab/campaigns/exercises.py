@@ -32,6 +32,7 @@ class Exercise:
     def __init__(self, env: Env, rng: random.Random) -> None:
         self.env = env
         self.rng = rng
+        self._reply_timeout_s: float = ATTEMPT_TIMEOUT_S
 
     async def run(self, addresses: Sequence[Address], stop_at_ns: int) -> None:
         """Work until a deadline by this client's clock."""
@@ -66,7 +67,7 @@ class Exercise:
     async def ask(self, connection: Connection, *requests: list[bytes]) -> list[Any]:
         """Send requests as a pipeline; return the reply or error of each. A timeout closes the connection."""
         tasks = [asyncio.ensure_future(connection.request(request)) for request in requests]
-        _, late = await asyncio.wait(tasks, timeout=ATTEMPT_TIMEOUT_S)
+        _, late = await asyncio.wait(tasks, timeout=self._reply_timeout_s)
         if late:
             connection.close()
         return await asyncio.gather(*tasks, return_exceptions=True)

@@ -3,8 +3,10 @@
 from quorate.client import Connection, RangeKeyspace
 from quorate.common.keys import GARBAGE_ROWS, PAGES
 from quorate.env import Address
+from quorate.kernel import SECOND
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.campaigns.paged_collections import PagedCollections
+from quorate.lab.campaigns.server_run import PROGRESS_BOUND
 from quorate.store import range_calls
 
 
@@ -14,6 +16,15 @@ class RangeCollections(PagedCollections):
     async def connect(self, address: Address) -> Connection:
         """Return a connection to the keyspace."""
         return await Connection.open(self.env.streams, address)
+
+    async def finish(self, address: Address) -> None:
+        """Read all collections, and wait for each reply as long as the cluster may take to recover.
+
+        Pages can be in ranges that no earlier check has used, so these may still be electing leaders. The client waits
+        instead of reconnecting, because a new connection would hide a request that is never answered.
+        """
+        self._reply_timeout_s = PROGRESS_BOUND / SECOND
+        await super().finish(address)
 
 
 async def has_garbage(shop: RangeKeyspace) -> bool:
