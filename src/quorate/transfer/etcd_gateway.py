@@ -59,12 +59,13 @@ class Gateway:
         return connection.getresponse()
 
     @contextlib.contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translated(self, connection: http.client.HTTPConnection) -> Iterator[None]:
+        """Close only the connection that fails. A watch ends in its own thread, while calls go on."""
         hint = "" if self.login.tls else " (if it needs TLS, use etcds:// or https://)"
         try:
             yield
         except (OSError, http.client.HTTPException) as cause:
-            self.close()
+            connection.close()
             raise Unreachable(f"no answer from etcd at {self.login.address}: {cause!r}{hint}") from cause
         except msgspec.DecodeError as cause:
             raise Unreachable(f"{self.login.address} does not answer as the JSON gateway of etcd does{hint}") from cause
@@ -85,7 +86,7 @@ class Gateway:
         raise AssertionError("the last attempt returns or raises")
 
     def _call(self, path: str, body: Any) -> dict[str, Any]:
-        with self._translated():
+        with self._translated(self._connection):
             is_reused = self._connection.sock is not None
             try:
                 data = self._post(self._connection, path, body).read()
@@ -157,14 +158,14 @@ class Gateway:
     def watch(self, revision: int) -> Iterator[Iterator[list[dict[str, Any]]]]:
         """Watch all keys from a revision on. Another thread may read the lists of events, until the block ends."""
         connection = self._connect()
-        with self._translated():
+        with self._translated(connection):
             response = self._post(
                 connection, "watch", {"create_request": {**ALL_KEYS, "start_revision": str(revision)}}
             )
         stream = connection.sock
 
         def events() -> Iterator[list[dict[str, Any]]]:
-            with self._translated(), contextlib.closing(connection), response:
+            with self._translated(connection), contextlib.closing(connection), response:
                 for line in response:
                     result = self._checked(msgspec.json.decode(line, type=dict[str, Any]))
                     if result.get("canceled"):
