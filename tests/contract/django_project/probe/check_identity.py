@@ -17,7 +17,7 @@ from django.utils.module_loading import import_string
 from probe.check_both_engines import sql
 from probe.check_database import wrapper
 from probe.check_locks import keywords
-from probe.check_tasks import finished, working
+from probe.check_tasks import finished, queue_of, working
 from probe.models import Row, Tag
 from quorate.django import exactly_once, internals
 from quorate.django.tasks.framework import base
@@ -45,6 +45,7 @@ class Sessions(TransactionTestCase):
         assert Row.objects.count() == 0
 
     def test_a_task_does_not_succeed_without_its_rows(self):
+        self.addCleanup(queue_of().delete)
         with working():
             results = [finished(half_a_transfer.enqueue(one)).status for one in (True, False, True)]
         assert (results, Row.objects.count()) == (["SUCCESSFUL", "FAILED", "SUCCESSFUL"], 2)
