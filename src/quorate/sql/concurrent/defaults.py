@@ -4,15 +4,17 @@ PostgreSQL reads the current definition at every level. Here a snapshot includes
 gets the new one when its transaction runs again.
 """
 
+from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 import apsw
 
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
 from quorate.sql.concurrent.row_keys import as_stored
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import ColumnFacts, Tokens, folded, formats, pragma_rows
+from quorate.sqlcore import ColumnFacts, Head, Tokens, folded, pragma_rows
 
 Defaults: TypeAlias = dict[tuple[str, int], str]
 """Expressions, by table and place of the column."""
@@ -25,9 +27,30 @@ def defaults_of(engine: apsw.Connection, changes: RowLog) -> Defaults:
     }
 
 
-def functions_of(space: Workspace) -> set[str]:
-    """Return the definitions of the stored functions in the shown version."""
-    return {one.sql for name, one in space.planner.schema.entries.items() if name.startswith(formats.FUNCTION_PREFIX)}
+@dataclass(slots=True)
+class UsedFunctions:
+    """The stored functions of one transaction, by their folded names.
+
+    A write may learn of a replacement after the call, as for a BEFORE trigger, or before it, as for an AFTER trigger.
+    So both are kept, and the later of the two fails the transaction.
+    """
+
+    called: set[str] = field(default_factory=set)
+    replaced: set[str] = field(default_factory=set)
+    _compared_schema: bytes = b""
+
+    def compare_with(self, space: Workspace, head: Head) -> None:
+        """Note those that a version after the snapshot has replaced. Raise SerializationFailure."""
+        if head.schema not in (space.head.schema, self._compared_schema):
+            difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))
+            self.replaced |= difference.replaced_functions
+            self._compared_schema = head.schema
+        self.require_current()
+
+    def require_current(self) -> None:
+        """Raise SerializationFailure if it has called a replaced one."""
+        if outdated := self.called & self.replaced:
+            raise not_serializable(f"another transaction has replaced the function {min(outdated)}")
 
 
 def check_defaults(space: Workspace, old: Defaults, text: str, changes: RowLog) -> None:

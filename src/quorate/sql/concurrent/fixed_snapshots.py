@@ -6,13 +6,13 @@ from itertools import chain
 
 import apsw
 
-from quorate.sql.concurrent.defaults import defaults_of, functions_of
+from quorate.sql.concurrent.defaults import defaults_of
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.row_keys import key_of_row
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.concurrent.visits import Visit, check_actions, check_shared_keys
+from quorate.sql.concurrent.visits import RunConstraints, Visit, check_shared_keys
 from quorate.sql.databases.errors import not_serializable
 from quorate.sqlcore import Head, messages
 
@@ -51,12 +51,14 @@ class UnseenCommits:
         space, snapshot, head = self._space, self._space.head, self._tx.head_in(self.doubts[-1])
         for answer in self.doubts:
             self._check_rows(run, answer.changed or {})
+        if run.error is None and run.changes:
+            self._tx.functions.compare_with(space, head)
         last = self._tx.last_visit
         has_changed_keys = any("\0" in key for answer in self.doubts for key in answer.changed or ())
         if last is not None and not has_changed_keys and last.covers(space, run, head):
             return
         defaults = defaults_of(space.engine, run.changes) if head.schema != snapshot.schema else {}
-        functions = functions_of(space) if defaults else set()
+        constraints = RunConstraints(space, run)
         length, reached = len(space.log), list[int]()
         try:
             if run.error is None:
@@ -67,14 +69,10 @@ class UnseenCommits:
             if run.error is not None and not run.is_repeated(run.outcome):
                 raise not_serializable("another transaction has changed the rows for which the statement failed")
             if run.error is None and defaults:
-                if not functions <= functions_of(space):
-                    raise not_serializable("another transaction has replaced a function")
                 current = defaults_of(space.engine, run.changes)
                 self._tx.old_defaults |= {column: old for column, old in defaults.items() if old != current[column]}
-            if run.error is None and space.has_foreign_keys:
-                check_actions(space, run)
             if run.error is None:
-                space.check_immediate(run.changes)
+                constraints.check()
             listing = space.planner.schema.listing
             space.show(snapshot, run.stops_at(length))
         except BaseException as cause:

@@ -55,15 +55,10 @@ class SchemaDifference:
         self.tables = {table for table, _ in self._changed}
 
     @property
-    def replaces_function(self) -> bool:
-        """Whether a stored function was changed or dropped."""
-        return any(name.startswith(formats.FUNCTION_PREFIX) and name in self._old.by_name for name in self.tables)
-
-    @property
-    def changes_view(self) -> bool:
-        """Whether a view has changed. Views also store the types, functions and triggers of typed connections."""
-        entries = (side.by_name.get(name) for side in (self._old, self._new) for name in self.tables)
-        return any(one is not None and one.kind == "view" for one in entries)
+    def replaced_functions(self) -> set[str]:
+        """The stored functions that were changed or dropped."""
+        prefix = formats.FUNCTION_PREFIX
+        return {one.removeprefix(prefix) for one in self.tables if one.startswith(prefix) and one in self._old.by_name}
 
     def concerns(self, tables: Iterable[str]) -> bool:
         """Return whether one of some tables has changed, or a table that refers to it."""

@@ -26,8 +26,7 @@ from quorate.sql.concurrent.row_keys import key_of_row, merge
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.transaction import PACK_KEY_COUNT, RowTransaction, current_head
-from quorate.sql.concurrent.visits import check_actions
-from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.concurrent.visits import RunConstraints
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sqlcore import Head, RowDiffersError, View, messages
 
@@ -200,23 +199,25 @@ def lock_newcomers(tx: RowTransaction, run: StatementRun, snapshot: Head) -> Non
         tx.show_current()
 
 
-def maybe_carry_over(space: Workspace, run: StatementRun) -> bool:
+def maybe_carry_over(tx: RowTransaction, run: StatementRun) -> bool:
     """Validate a run that has all its locks by the values of its rows, and continue on the current version.
 
     Another run would take as long, so the coordinator would again know nothing about its snapshot.
     """
+    space = tx.space
     head = current_head(space.session)
     if not run.plan.logs_all_locks:
         return False
     if head.schema != space.head.schema:
         difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))
-        if difference.replaces_function or difference.concerns([*run.plan.tables, *run.changes.tables]):
+        if difference.replaced_functions & tx.functions.called:
             return False
+        if difference.concerns([*run.plan.tables, *run.changes.tables]):
+            return False
+    constraints = RunConstraints(space, run)
     try:
         run.show_on(head)
-        if space.has_foreign_keys:
-            check_actions(space, run)
-        space.check_immediate(run.changes)
+        constraints.check()
     except (SerializationFailure, sqlite3.IntegrityError, apsw.ConstraintError, RowDiffersError):
         return False
     marks.hit("sql: a large statement was validated by its rows")

@@ -182,6 +182,11 @@ class StatementRun:
         return self.error is None and (self.plan.is_blind or (self.plan.is_by_key and found_count == len(self._items)))
 
     @property
+    def has_steps(self) -> bool:
+        """Whether it is more than one statement of SQLite, or a part of a write that fires triggers."""
+        return self._steps is not None
+
+    @property
     def outcome(self) -> object:
         """What the application can tell of the latest run."""
         return (self.changes, self.rows) if self.error is None else str(self.error)

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorate.kernel import marks, seconds
 from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, table_keys
-from quorate.sql.concurrent.defaults import Defaults
+from quorate.sql.concurrent.defaults import Defaults, UsedFunctions
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
 from quorate.sql.concurrent.known_listings import known_listing
@@ -107,6 +107,7 @@ class RowTransaction:
     old_defaults: Defaults = field(default_factory=dict)
     # The last check of a snapshot that stays.
     last_visit: Visit | None = None
+    functions: UsedFunctions = field(default_factory=UsedFunctions)
     orphans: Orphans = field(init=False)
     unlocked: UnlockedReads = field(init=False)
     # The number of ordinary locks after it has last packed them, and after it has last locked whole tables.

@@ -96,6 +96,8 @@ class Workspace:
         self.own_words: set[str] = set()
         # The tag of the schema for which the running statement was compiled, if it was.
         self.expected_schema: bytes | None = None
+        # Like `check_schema`, but only for the objects that this statement uses.
+        self.check_dependencies: Callable[[], None] | None = None
         # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
         self.has_definitions, self.definition_count = False, 1
         # How many runs in a row had a snapshot that the coordinator no longer knew, as after each definition.

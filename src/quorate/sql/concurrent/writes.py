@@ -136,7 +136,10 @@ class LockingStatement:
         space = self._space
         self._undo()
         space.move(space.head)
-        space.check_schema()
+        if self._run is not None and space.expected_schema is not None and space.check_dependencies is not None:
+            space.check_dependencies()  # a new compilation would give up the locks and effects of the earlier runs
+        else:
+            space.check_schema()
         plan = space.plans.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
         if not plan.is_loggable or (space.temporary.exist and space.hides_tables):
             raise UnloggableError
@@ -270,7 +273,7 @@ class LockingStatement:
         may_count = large.validity is RunValidity.UNKNOWN and (
             self._overtaken_count or not (obstacles.latest or run.error)
         )
-        if may_count and (run.error is not None or maybe_carry_over(self._space, run)):
+        if may_count and (run.error is not None or maybe_carry_over(self._tx, run)):
             return large.uses
         run.undo()
         self._tx.show_current()

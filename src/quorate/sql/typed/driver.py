@@ -31,6 +31,7 @@ from quorate.sql.dbapi.rows import spooled
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTableError, table_of_ids
+from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
@@ -357,12 +358,15 @@ class TypedDriver:
             ):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
+            dependencies = StatementDependencies(space, self._shown, schema, parsed)
+            outer_check = space.check_dependencies
+            space.check_dependencies = dependencies.check
             if prepared.ids:
                 self._last_values.forget(prepared.ids)
             try:
-                run = self._run_skipping if prepared.source else self._run_prepared
+                run = partial(self._run_skipping, dependencies) if prepared.source else self._run_prepared
                 if prepared.routines is not None:
-                    run = self._run_with_routines
+                    run = partial(self._run_with_routines, dependencies)
                 given = (with_decimals(values, prepared.decimals) for _, values in items)
                 rows, _, count = run(schema, prepared, [with_spellings(values, prepared.spelled) for values in given])
                 if prepared.has_lists:  # a later group may fail too
@@ -398,6 +402,7 @@ class TypedDriver:
                     return outcome._replace(rows=list(outcome.rows))
             finally:
                 space.expected_schema = outer
+                space.check_dependencies = outer_check
                 if prepared.ids:
                     self._last_values.note_ids(prepared.ids, space.engine.last_insert_rowid() if count > 0 else None)
 
@@ -424,7 +429,9 @@ class TypedDriver:
             statement = steps.added_to(statement)
         return self.driver.execute_together(self._connection, statement, given)
 
-    def _run_skipping(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
+    def _run_skipping(
+        self, dependencies: StatementDependencies, schema: TypedSchema, prepared: Prepared, items: list[Any]
+    ) -> Outcome:
         """Insert the rows that violate no exclusion constraint. A batch with a violation is tried again in halves."""
         assert prepared.source is not None, "the statement was split"
         self._connection._before_driven(is_write=True, is_rows=True)
@@ -436,7 +443,7 @@ class TypedDriver:
             while batch := batches.pop() if batches else list(islice(new, _ITEM_COUNT)):
                 try:
                     with self._as_one():
-                        outcome = self._run_prepared(schema, prepared, batch)
+                        outcome = dependencies.run_step(partial(self._run_prepared, schema, prepared, batch))
                     rows.add_all(outcome.rows)
                     count += outcome.changed_count
                 except (apsw.ConstraintError, sqlite3.IntegrityError) as error:
@@ -482,13 +489,16 @@ class TypedDriver:
             raise unsupported("a write in a function that SQL calls on the same connection")
         self._connection._before_driven(is_write=True, is_rows=True)
 
-    def _run_with_routines(self, schema: TypedSchema, prepared: Prepared, items: list[Any]) -> Outcome:
+    def _run_with_routines(
+        self, dependencies: StatementDependencies, schema: TypedSchema, prepared: Prepared, items: list[Any]
+    ) -> Outcome:
         assert prepared.routines is not None, "the caller has checked that"
         runtime = self.routines()
         if not prepared.routines.has_several_steps:
             return self._run_prepared(schema, prepared, items)
         self._before_routine()
-        return runtime.run_steps(schema, prepared.routines, items[0], partial(self._run_prepared, schema, prepared))
+        run = partial(self._run_prepared, schema, prepared)
+        return runtime.run_steps(dependencies, prepared.routines, items[0], run)
 
     def _run_together(self, statement: Statement, items: list[Any]) -> Outcome:
         return self.driver.execute_together(self._connection, statement, items)

@@ -131,6 +131,7 @@ def is_due(services: Services, event: TriggerEvent) -> bool:
 def fire(services: Services, event: TriggerEvent, tables: Mapping[str, TransitionTable] | None = None) -> Values | None:
     """Call the function, and return its row."""
     function = function_of(event.trigger, services.catalog().routines)
+    services.note_call(function)
     with services.in_trigger():
         result = Interpreter(services, function, trigger_variables(event), tables).run()
     if isinstance(result, Cell) and result.value is not None:

@@ -8,6 +8,7 @@ from msgspec import msgpack
 
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.routines.compiling import RoutinePlan
 from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_kinds
@@ -47,6 +48,7 @@ class RoutineRuntime:
         function = catalog.routines.functions.get(name)
         if function is None or len(function.arguments) != len(arguments):
             raise sql_error("42883", f"function {name} does not exist")
+        self._services.note_call(function)
         if function.is_strict and None in arguments:
             return None
         variables = argument_variables(function, arguments, catalog, collation)
@@ -76,7 +78,11 @@ class RoutineRuntime:
             Interpreter(self._services, FunctionDefinition("", "plpgsql", body), {}).run()
 
     def run_steps(
-        self, schema: TypedSchema, plan: RoutinePlan, given: Sequence[Any], run: Callable[[list[Any]], Outcome]
+        self,
+        dependencies: StatementDependencies,
+        plan: RoutinePlan,
+        given: Sequence[Any],
+        run: Callable[[list[Any]], Outcome],
     ) -> Outcome:
         """Run a statement that fires triggers or calls a function that writes. `run` runs its compiled text."""
         services = self._services
@@ -84,7 +90,7 @@ class RoutineRuntime:
         if plan.write is not None:
             services.companion.settings.require_writable(plan.write.verb.upper())
         with self._site._as_one(self._site.driver.level), services.as_statement():
-            if plan.early_calls and self._current_schema().tag != schema.tag:
+            if plan.early_calls and self._current_schema().tag != dependencies.schema.tag:
                 raise SchemaChangedError
             for function, query in plan.early_calls:
                 if needed := run_query(services, query, values, reads_tables=plan.reads_content):
@@ -92,11 +98,9 @@ class RoutineRuntime:
                 else:
                     values.append(None)
             if plan.write is not None:
-                return TriggerQueue(services, schema).run(plan.write, values)
-            services.space.expected_schema = schema.tag
-            outcome = run([values])
+                return TriggerQueue(services, dependencies).run(plan.write, values)
+            outcome = dependencies.run_step(partial(run, [values]))
             rows = list(map(list, outcome.rows))
-            services.space.expected_schema = None
             for row in rows:
                 for place in plan.late_places:
                     row[place] = self.call(*msgpack.decode(row[place]))

@@ -14,9 +14,11 @@ from quorate.sql.typed.prepared import Parsed, TypedSchema
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.fragments import Fragment
+from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import unsupported
+from quorate.sqlcore import folded
 from quorate.sqlvalues import TEXT, quote_ident, sql_error
 
 CALL_DEPTH_MAX: Final = 24
@@ -71,6 +73,19 @@ class Services:
     def catalog(self) -> Catalog:
         """Return the schema, without a request."""
         return self.site._shown().catalog
+
+    def note_call(self, function: FunctionDefinition) -> None:
+        """Record that the transaction depends on a function. Fail it if that is known to be replaced."""
+        if (tx := self.driver.tx) is None:
+            return
+        name = folded(function.name)
+        tx.functions.called.add(name)
+        if name not in tx.functions.replaced:
+            return
+        if self.driver.is_running:
+            tx.functions.require_current()
+        else:
+            self.driver.guarded("", tx.functions.require_current)
 
     @contextmanager
     def nested(self) -> Iterator[None]:

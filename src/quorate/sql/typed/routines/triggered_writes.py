@@ -12,14 +12,12 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
-from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsByNumber, SpooledRows
-from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
+from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
 from quorate.sql.typed.routines.firing import EventKind, TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
@@ -43,7 +41,7 @@ from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.schema.texts import mentioned
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import RowChange, Tokens, Values, folded, quoted
+from quorate.sqlcore import RowChange, Values, folded, quoted
 from quorate.sqlvalues import sql_error
 
 _BATCH_COUNT: Final = 1_000
@@ -71,19 +69,12 @@ class _Changed:
 class TriggerQueue:
     """Step 3, for one statement."""
 
-    def __init__(self, services: Services, schema: TypedSchema) -> None:
+    def __init__(self, services: Services, dependencies: StatementDependencies) -> None:
         self.services = services
-        self.schema = schema
+        self.dependencies = dependencies
+        self.schema = dependencies.schema
         self._waiting = CallQueue()
         self._changed: dict[tuple[str, str], _Changed] = {}
-        self._difference: tuple[bytes, SchemaDifference] | None = None
-
-    def later_definitions(self) -> SchemaDifference:
-        """Return how the shown schema differs from that for which the statement was compiled."""
-        tag = self.services.space.head.schema
-        if self._difference is None or self._difference[0] != tag:
-            self._difference = (tag, SchemaDifference(self.schema.catalog.listing, self.services.catalog().listing))
-        return self._difference[1]
 
     def run(self, plan: WritePlan, values: Sequence[Any]) -> Outcome:
         """Run a statement with all that follows from it."""
@@ -277,7 +268,7 @@ class _TableWrite:
         if plan.insert:
             second = _TableWrite(self._queue, plan.insert, self._values)
             hold_definition(self._services, plan.insert.table.name)
-        self._check_schema()
+        self._queue.dependencies.check()
         # The statement must not see what its own triggers write.
         reads_first = self._has_writing_trigger and plan.reads_tables
         if not reads_first:
@@ -287,7 +278,7 @@ class _TableWrite:
         found = run_query(
             self._services, plan.source, self._values, reads_tables=plan.reads_tables, has_effects=plan.has_effects
         )
-        self._check_schema()
+        self._queue.dependencies.check()
         sequences = {name: use_counts[name] for name in use_counts - earlier_counts}
         if second is None:
             return self._write_found(found, sequences)
@@ -323,18 +314,6 @@ class _TableWrite:
             elif one[0] not in seen:  # a row may have several matches in FROM
                 seen[one[0]] = ()
                 yield self._found_row(self._plan.verb, one)
-
-    def _check_schema(self) -> None:
-        """The definitions of unrelated tables do not count. Beside many of them, a long statement would never end."""
-        if self._services.space.head.schema == self._queue.schema.tag:
-            return
-        names = []
-        for plan in filter(None, (self._plan, self._plan.insert)):
-            tokens = Tokens(f"{plan.source} {plan.returning} {plan.conflict_source}")
-            names += [plan.table.name, *map(tokens.name, range(len(tokens)))]
-        difference = self._queue.later_definitions()
-        if difference.changes_view or difference.concerns(names):
-            raise SchemaChangedError
 
     def _begin(self) -> None:
         for verb, changed in self._changed.items():
