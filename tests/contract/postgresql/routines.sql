@@ -645,6 +645,41 @@ ROLLBACK
 CREATE FUNCTION moved() RETURNS text SET search_path = public RETURN set_config('search_path', '', true)
 ?SELECT moved()
 
+-- a search path without public
+!CREATE FUNCTION early() RETURNS bigint SET search_path = '' LANGUAGE sql AS 'SELECT count(*) FROM item'
+CREATE FUNCTION bound() RETURNS bigint SET search_path = '' RETURN (SELECT count(*) FROM item)
+CREATE FUNCTION run(query text) RETURNS text SET search_path = '' LANGUAGE plpgsql AS $$ DECLARE r text; BEGIN
+  EXECUTE query INTO r; RETURN r; END $$
+SELECT run('SELECT public.bound()')
+!SELECT run('SELECT bound()')
+!SELECT run('SELECT count(*) FROM item')
+!SELECT run('WITH item AS (SELECT 1) DELETE FROM item RETURNING 1')
+CREATE FUNCTION audit() RETURNS trigger SET search_path = '' LANGUAGE plpgsql AS $$ BEGIN
+  INSERT INTO public.log (what) SELECT TG_RELID::regclass::text || n FROM item; RETURN NULL; END $$
+CREATE TRIGGER audit AFTER INSERT ON item REFERENCING NEW TABLE item WHEN (bound() >= 0) EXECUTE FUNCTION audit()
+SELECT run('INSERT INTO public.item (n) VALUES (4) RETURNING id')
+SELECT * FROM log
+CREATE FUNCTION same(t regclass, more regclass[]) RETURNS regclass SET search_path = '' LANGUAGE plpgsql AS $$ BEGIN
+  RAISE NOTICE '% %', t, more; RETURN t; END $$
+SELECT same('item', '{log,NULL,pg_class}')::text, same(NULL, NULL)::text
+CREATE TEMP TABLE scratch (n int)
+SELECT run('INSERT INTO scratch VALUES (1) RETURNING n')
+?SELECT run('DROP TABLE IF EXISTS log; SELECT 1')
+?SELECT run('RESET ALL; SELECT 1')
+SELECT run('TRUNCATE public.log; DROP TABLE scratch; SELECT 1')
+ALTER FUNCTION run RESET search_path
+SELECT run('SELECT count(*) FROM item')
+BEGIN; SAVEPOINT s; SET search_path = ''
+!SELECT public.run('SELECT count(*) FROM item')
+ROLLBACK TO s
+SELECT count(*) FROM item
+COMMIT
+SET search_path = ''; SET check_function_bodies = off
+CREATE FUNCTION public.dumped() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM item'
+?DROP TABLE IF EXISTS item
+RESET ALL
+SELECT dumped()
+
 -- currval beside the defaults of several rows
 CREATE SEQUENCE turn; CREATE TABLE ticket (n bigint DEFAULT nextval('turn'), code text)
 SELECT nextval('turn')

@@ -74,3 +74,11 @@ def test_an_undo_keeps_them_or_brings_them_back(shop, accident):
     shop(accident)
     shop.undo("--table t")
     check_triggers(shop)
+
+
+def test_the_search_path_of_a_function_follows_its_schema_into_public(shell, ours):
+    with new_database() as url, psycopg.connect(url, autocommit=True) as theirs:
+        theirs.execute("""CREATE SCHEMA shop; CREATE TABLE shop.t AS SELECT 7 AS n;
+            CREATE FUNCTION shop.f() RETURNS int SET search_path = shop, pg_temp LANGUAGE sql AS 'SELECT n FROM t'""")
+        check(shell("--import", f"{url}&options=-csearch_path%3Dshop"))
+    assert ours("SELECT f()") == [(7,)]

@@ -15,6 +15,7 @@ from quorate.sqlcore import quoted
 from quorate.sqlvalues import DYNAMIC, TEXT, SqlType
 
 _INTERVAL_FIELDS: Final = re.compile(r"(?<=^interval) [a-z ]++")
+_SEARCH_PATH: Final = re.compile(r"\n SET search_path TO .*")
 _KINDS_OF_TEXT: Final = ('"char"', "name", "regclass", "regconfig")
 # `relations` are those of the application in all schemas, and `tables` are those that are copied.
 _START: Final = """WITH RECURSIVE here AS (SELECT oid FROM pg_namespace WHERE nspname = current_schema()),
@@ -191,11 +192,16 @@ def their_blueprint(run: Run) -> Blueprint:
     for name, query in run(_START + _VIEWS):
         plan.add_named("view", name, f"AS {query.removesuffix(';')}")
     for name, text, schema, comment in run(_START + _FUNCTIONS):
-        plan.add_function(
-            name, "CREATE FUNCTION " + text.removeprefix(f"CREATE OR REPLACE FUNCTION {schema}."), comment
-        )
+        plan.add_function(name, _in_public(text, schema), comment)
     for row in run(_START + _TRIGGERS):
         plan.add_trigger(*row)
     for owner, form, part, comment in run(_START + _COMMENTS):
         plan.add_comment(owner, form.format(quoted(owner), quoted(part)), comment)
     return plan
+
+
+def _in_public(function: str, schema: str) -> str:
+    """Return the definition of a function whose schema becomes `public`, also in its `search_path`."""
+    text = "CREATE FUNCTION " + function.removeprefix(f"CREATE OR REPLACE FUNCTION {schema}.")
+    old = literal(Reader(schema).name())
+    return _SEARCH_PATH.sub(lambda line: line[0].replace(old, "'public'"), text, count=1)

@@ -30,6 +30,8 @@ class Compiled(NamedTuple):
     pinned: dict[tuple[int, Callable[[Any], Any]], Any]
     # See `Facts`.
     equalities: dict[tuple[int, int], bool]
+    # What the compiler has learned about the tree.
+    unit: Unit
     # See `CompiledChange`.
     skipped: tuple[str, ...] = ()
     source: "Compiled | None" = None
@@ -135,6 +137,7 @@ def _unmarked(text: str, columns: list[TypedColumn], unit: Unit) -> Compiled:
         list(map(int, pieces[1::2])),
         unit.pinned,
         unit.facts.equalities,
+        unit,
         has_effects=_has_effects(unit),
         has_lists=unit.has_lists,
     )

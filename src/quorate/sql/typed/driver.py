@@ -37,6 +37,7 @@ from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.own_functions import with_own_functions
+from quorate.sql.typed.path_checks import check_utility
 from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
@@ -65,6 +66,7 @@ from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 T = TypeVar("T")
 
 _DEFINITIONS: Final = ("create", "alter", "drop", "truncate", "refresh", "comment")
+_WITH_NAMES: Final = (*_DEFINITIONS, "lock", "analyze")
 _ADVICE: Final = {
     "call": "define a function, and call it with SELECT",
     **dict.fromkeys(("grant", "revoke"), "users and their rights are those of the cluster"),
@@ -273,6 +275,8 @@ class TypedDriver:
             if command.verb == "rollback to":
                 self.release_undone_locks()
             return Outcome((), ())
+        if verb in _WITH_NAMES and not (path := self._settings.search_path).begins_with_public:
+            check_utility(path, sql, self.catalog(), is_in_routine=self._functions.routines.call_depth > 0)
         if verb in _DEFINITIONS:
             self._settings.require_writable(verb.upper())
         if verb in _DEFINITIONS or (verb == "set" and Reader(sql).has("set constraints")):
@@ -347,10 +351,10 @@ class TypedDriver:
 
     def _run_compiled(self, parsed: Parsed, items: list[_Bound], *, has_locked_ids: bool = False) -> Outcome:
         space, is_doubtful, outer = self._space, self.driver.is_running, self._space.expected_schema
+        if (path := self._settings.search_path) != parsed.path:
+            parsed = parsed._replace(path=path)
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if self._settings.has_empty_path:
-                schema.require_schemas(parsed)
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
             if len(items) > 1 and (

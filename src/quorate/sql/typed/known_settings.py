@@ -124,7 +124,7 @@ def _date_style(name: str, text: str) -> str:
 
 def _search_path(name: str, text: str) -> str:
     """As in PostgreSQL, the schemas that do not exist are skipped."""
-    if not text.strip('" '):  # createdb and dumps begin with this; see `require_schemas`
+    if not text.strip('" '):  # createdb and dumps begin with this; see `path_checks.py`
         return text
     reader = Reader(text)
     schemas = reader.listed(lambda: reader.take("$user") or reader.name())

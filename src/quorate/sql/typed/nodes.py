@@ -98,6 +98,8 @@ class FunctionCall:
     window: Window | None = None
     # Whether it means a function of the application, although one with its name is built in.
     is_foreign: bool = False
+    # What stands before the name.
+    schema: str = field(default="", compare=False)
 
 
 @dataclass(slots=True)
@@ -110,6 +112,7 @@ class Cast:
     is_varchar: bool = False
     # For `name` and "char", which are computed as text.
     announced: SqlType | None = None
+    has_schema: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)

@@ -208,6 +208,7 @@ class Parser(TermParser):
             item = self._table()
             if self.word == "(":
                 item.origin = self._call(str(item.origin))
+                item.origin.schema = item.schema
                 item.has_ordinality = bool(self.take("with ordinality"))
         else:
             inner = FromItem(self.query()) if self.word in QUERY_STARTS else self._joins(self._from_item())

@@ -19,6 +19,7 @@ from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.own_functions import LATER_FUNCTIONS, with_own_functions
 from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.path_checks import check_statement
 from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
 from quorate.sql.typed.relations import Effects, Relation, TypedColumn
@@ -28,13 +29,13 @@ from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
+from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, SqlType, library, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, library
 
 _PARSED_LENGTH_MAX: Final = 8_000
 _BATCH_LENGTH_MAX: Final = 200_000
@@ -61,6 +62,7 @@ class Parsed(NamedTuple):
     allows_lists: bool = True
     # See `parse_for`.
     own_functions: frozenset[str] = frozenset()
+    path: SearchPath = USUAL_PATH
 
     @property
     def is_plain_insert(self) -> bool:
@@ -209,16 +211,6 @@ class TypedSchema:
             self._shapes[text, oids] = shape
         return shape
 
-    def require_schemas(self, parsed: Parsed) -> None:
-        """Raise an error if a statement names a table without its schema."""
-        for node in walk(parsed.tree):
-            if (
-                isinstance(node, nodes.FromItem)
-                and not node.schema
-                and folded(str(node.origin)) in self.catalog.by_name
-            ):
-                raise sql_error("42P01", f'relation "{node.origin}" does not exist, because search_path is empty')
-
     def _make_room(self, length: int) -> None:
         if self._length > _KEPT_LENGTH_MAX:
             self._statements = {}
@@ -261,13 +253,15 @@ class TypedSchema:
             compiled = compile_tree(tree, self, types, values, effects=effects, allows_lists=parsed.allows_lists)
         if compiled.has_lists and compiled.has_effects:  # it must not run twice
             return self.compiled(parsed._replace(allows_lists=False), types, values)
+        if parsed.path != USUAL_PATH:
+            check_statement(parsed.path, compiled.unit, self.catalog, parsed.bindings)
         return compiled, routines
 
     def prepared(
         self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists, parsed.own_functions)
+        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists, parsed.own_functions, parsed.path)
         for one in (variants := self._statements.get(key, [])):
             if not one.depends_on_values or one.fits(values):
                 return one

@@ -9,6 +9,7 @@ from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.limits import STATEMENT_S
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.known_settings import IDLE_TIMEOUT, KNOWN_SETTINGS, SEARCH, amount_of, span_text
+from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath, read_path
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlvalues import DEFAULT_CONFIGURATION, sql_error, uncertain, zone_of_setting
 
@@ -53,6 +54,7 @@ class SessionSettings:
         self._own_names: set[str] = set()
         # The `search_path` of the innermost running function that has one.
         self.path_of_function = ""
+        self._may_have_path = False
 
     @property
     def search_configuration(self) -> str:
@@ -83,9 +85,11 @@ class SessionSettings:
             raise sql_error("25006", f"cannot execute {what} in a read-only transaction")
 
     @property
-    def has_empty_path(self) -> bool:
-        """Whether `search_path` names no schema. That of a function hides no table."""
-        return not self.path_of_function and self._applied.get("search_path") in ("", '""')
+    def search_path(self) -> SearchPath:
+        """That of the running function, or else of the session."""
+        if not (self.path_of_function or self._may_have_path):
+            return USUAL_PATH
+        return read_path(self.show("search_path"))
 
     def apply(self) -> None:
         """Follow the settings, which a commit or a rollback may have changed."""
@@ -155,8 +159,9 @@ class SessionSettings:
     def _checked(self, name: str, value: str | None) -> str | None:
         if name in ("role", "session_authorization") and value in (None, self.user):
             return value
-        if name == "search_path" and self.path_of_function:
-            raise unsupported("changing search_path in a function that has its own", "change it in the caller")
+        if name == "search_path":
+            self._refuse_path_of_function()
+            self._may_have_path = True
         if known := KNOWN_SETTINGS.get(name):
             if known.check is None:
                 raise sql_error("55P02", f'parameter "{name}" cannot be changed')
@@ -171,6 +176,10 @@ class SessionSettings:
             raise sql_error("54000", f"a connection can have at most {_OWN_COUNT_MAX} settings of its own")
         self._own_names.add(name)
         return value
+
+    def _refuse_path_of_function(self) -> None:
+        if self.path_of_function:
+            raise unsupported("changing search_path in a function that has its own", "change it in the caller")
 
     def start_with(self, name: str, value: str) -> None:
         """Set a value that was given when the session was opened. RESET returns to it."""
@@ -208,6 +217,7 @@ class SessionSettings:
 
     def reset_all(self) -> None:
         """Run RESET ALL."""
+        self._refuse_path_of_function()
         driver = self._driver()
         changes = driver.tx.settings if driver.tx else ()
         for name in [*driver.settings, *self.of_script, *(name for name, _, _ in changes)]:

@@ -249,7 +249,7 @@ class TermParser(Reader, ABC):
             return nodes.Cast(term, target, announced=SqlType("name[]" if target.is_array else "name"))
         name = Reader(self.source(start)).table_name() if target.element == DYNAMIC else ""
         is_varchar = not {"varchar", "varying"}.isdisjoint(self.words[start : self.place])
-        return nodes.Cast(term, target, name, is_varchar=is_varchar)
+        return nodes.Cast(term, target, name, is_varchar=is_varchar, has_schema=self.words[start + 1] == ".")
 
     def _parenthesized(self) -> list[Term]:
         self.place += 1
@@ -430,6 +430,7 @@ class TermParser(Reader, ABC):
         # PostgreSQL takes these two keywords as functions only in quotes or after a schema. Bare, they are SQLite's.
         is_bare = not table and self.words[self.place - 1] == name
         call = self._call(name)
+        call.schema = table
         if name == "char" and not is_bare and len(call.arguments) == 1:
             return replace(_as_one_byte(call.arguments[0]), name=name)
         if name == "time" and not is_bare and len(call.arguments) == 2:

@@ -12,6 +12,7 @@ from tests.contract.postgresql.generator import (
     effects,
     forms,
     names,
+    paths,
     queries,
     routines,
     spelling,
@@ -233,6 +234,10 @@ def _names(scope):
     return [Transaction([Step(names.TABLES, Role.TEXT), Step(form(scope.dice), Role.TEXT)], "ROLLBACK")]
 
 
+def _path(scope):
+    return [Transaction([Step(paths.OBJECTS, Role.TEXT), Step(paths.call(scope.dice), Role.TEXT)], "ROLLBACK")]
+
+
 def _block(scope):
     return [Transaction([Step(routines.do_block(scope), Role.TEXT), *_contents(scope), _LOG], "ROLLBACK")]
 
@@ -288,6 +293,7 @@ TOPICS = {
     "functions": Topic(_function, index_count=0),
     "calls": Topic(_call, query_depth=0, index_count=0, refused_share_max=0.3),
     "names": Topic(_names, query_depth=0, index_count=0, refused_share_max=0.3),
+    "paths": Topic(_path, query_depth=0, index_count=0, refused_share_max=0.15),
     "blocks": Topic(_block, index_count=0),
     "triggers": Topic(_triggered, index_count=0, trigger_count=3),
     "triggered-cascades": Topic(_triggered, key_share=1, index_count=0, trigger_count=2),

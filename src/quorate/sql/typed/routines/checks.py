@@ -14,6 +14,7 @@ import apsw
 from quorate.sql.concurrent.locking_clauses import without_clauses
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import template_of
+from quorate.sql.typed.path_checks import check_declaration, check_statement
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines import program
@@ -35,6 +36,7 @@ from quorate.sql.typed.routines.variables import (
     new_variable,
 )
 from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
@@ -55,7 +57,7 @@ class _Trial:
         self._variables = variables
         self._tables = tables
 
-    def columns_of(self, fragment: Fragment) -> list[TypedColumn]:
+    def columns_of(self, fragment: Fragment, path: SearchPath = USUAL_PATH) -> list[TypedColumn]:
         from apsw.ext import query_info
 
         schema = self._schema
@@ -66,6 +68,7 @@ class _Trial:
                 break
             except NeedsEngineError as missing:
                 schema.learn(self._editor.engine, missing.args[0])
+        check_statement(path, compiled.unit, schema.catalog, bindings)
         try:
             query_info(self._editor.engine, without_clauses(compiled.text))
         except apsw.SQLError as error:
@@ -92,15 +95,18 @@ class _Trial:
                         self.columns_of(part)
 
 
-def check_function(editor: Editor, function: FunctionDefinition) -> None:
+def check_function(editor: Editor, function: FunctionDefinition, path: SearchPath = USUAL_PATH) -> None:
     """Check a function that was just stored."""
     catalog = editor.catalog
     trial = _Trial(editor, argument_variables(function, repeat(None), catalog), {})
     result = function.result and column_for(function.result, catalog)
     if function.language == "plpgsql":
+        for part in parts_of(program_of(function)):
+            if isinstance(part, program.Declaration):
+                check_declaration(path, part.type, catalog)
         trial.check_body(function)
         return
-    columns = [trial.columns_of(one) for one in parts_of(program_of(function)) if isinstance(one, Fragment)]
+    columns = [trial.columns_of(one, path) for one in parts_of(program_of(function)) if isinstance(one, Fragment)]
     if result and (len(columns[-1]) != 1 or template_of(columns[-1][0].type, result.type, "assignment") is None):
         raise sql_error("42P13", f"return type mismatch in function declared to return {result.type}")
 

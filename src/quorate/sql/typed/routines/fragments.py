@@ -78,7 +78,7 @@ class Fragment:
             case nodes.FunctionCall(name, [nodes.Reference("", row)]) if name.endswith(_FIELD):
                 return nodes.Reference(row, name.removesuffix(_FIELD))
             case nodes.Reference("", "tg_relid"):
-                return Parser("quote_ident(tg_table_name)::regclass::oid").expression()
+                return Parser("('public.' || quote_ident(tg_table_name))::regclass::oid").expression()
         return node
 
     def _note(self, node: object) -> None:

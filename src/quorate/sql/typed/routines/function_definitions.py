@@ -73,8 +73,13 @@ def _with_option(function: FunctionDefinition, parser: DefinitionParser) -> Func
         return replace(function, parallel=parser.expect("safe", "restricted", "unsafe"))
     if parser.take("cost"):
         return replace(function, cost=parser.integer())
+    if parser.take("reset search_path", "reset all", "set search_path = default", "set search_path to default"):
+        return replace(function, search_path=())
     if parser.take("set search_path =", "set search_path to"):
-        return replace(function, search_path=tuple(parser.listed(parser.option_value)))
+        schemas = tuple(parser.listed(parser.option_value))
+        if "information_schema" in schemas:
+            raise unsupported("information_schema in a search_path", "write it before the names of its tables")
+        return replace(function, search_path=schemas)
     if not parser.take("owner to"):
         raise unsupported(f"a function with {parser.source(parser.place, parser.place + 2).upper()}")
     parser.next()
@@ -138,7 +143,7 @@ def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool)
             raise sql_error("42P13", "cannot change return type of existing function")
         function = replace(function, comment=old.comment)
     _store(editor, function, schema)
-    check_function(editor, function)
+    check_function(editor, function, editor.site.routines().path_for_check(function))
     for trigger in editor.catalog.routines.triggers:
         if trigger.function == folded(function.name):
             check_trigger(editor, trigger)

@@ -11,6 +11,7 @@ import apsw
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
+from quorate.sql.typed.path_checks import check_declaration
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines import program
@@ -28,6 +29,7 @@ from quorate.sql.typed.routines.variables import (
     Variables,
     as_announced,
     chosen_variable,
+    column_for,
     in_collation,
     new_variable,
 )
@@ -64,9 +66,15 @@ class Interpreter:
         self._result: Cell | RowVariable | None = None
 
     def run(self) -> Cell | RowVariable | None:
-        """Run the body, and return what follows RETURN."""
+        """Run the body, and return what follows RETURN, with the type of the function's result."""
         with self._services.nested(), self._services.with_path(self._function.search_path):
+            if self._function.search_path:
+                for number, _ in enumerate(self._function.arguments, 1):
+                    self._services.respell(self._variables[f"${number}"])
             self._block(program_of(self._function))
+            if self._result is not None and self._function.result:
+                column = column_for(self._function.result, self._services.catalog())
+                self._result = Cell(column, self._services.converted(self._result, column))
         if self._result is None and (self._function.result or self._function.is_for_triggers):
             raise sql_error("2F005", f"control reached the end of the function {self._function.name} without RETURN")
         return self._result
@@ -193,6 +201,9 @@ class Interpreter:
     def _block(self, block: program.Block) -> str:
         with self._scope({}):
             for one in block.declarations:
+                # A function without a path keeps the types that PostgreSQL has found for an earlier caller.
+                if self._function.search_path or not self._function.name:
+                    check_declaration(self._services.companion.settings.search_path, one.type, self._services.catalog())
                 value = None if one.value is None else self._value(one.value)
                 variable = new_variable(one.type, self._services.catalog(), self._variables)
                 if isinstance(variable, Cell):

@@ -41,6 +41,7 @@ class FunctionDefinition(Part, frozen=True):
     parallel: str = "unsafe"
     is_leakproof: bool = False
     cost: int = DEFAULT_COST
+    # Empty if the function runs with the path of its caller.
     search_path: tuple[str, ...] = ()
     comment: str = ""
     # Whether the body follows RETURN. PostgreSQL reads such a body, and the defaults, when they are defined.

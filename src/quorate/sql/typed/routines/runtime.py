@@ -19,6 +19,7 @@ from quorate.sql.typed.routines.site import RoutineSite, Services
 from quorate.sql.typed.routines.triggered_writes import TriggerQueue
 from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for, in_collation
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
@@ -55,7 +56,18 @@ class RoutineRuntime:
         result = Interpreter(self._services, function, variables, collation=collation).run()
         if function.result is None or result is None:
             return None if function.language == "sql" else ""
-        return self._services.converted(result, column_for(function.result, catalog))
+        assert isinstance(result, Cell), "the interpreter has converted it"
+        if function.search_path:
+            self._services.respell(result)
+        return result.value
+
+    def path_for_check(self, function: FunctionDefinition) -> SearchPath:
+        """Return the path under which the body of a new function must be valid."""
+        settings = self._services.companion.settings
+        if settings.show("check_function_bodies") == "off":
+            return USUAL_PATH
+        with self._services.with_path(() if function.is_bound else function.search_path):
+            return settings.search_path
 
     def _current_schema(self) -> TypedSchema:
         """Inside a routine, the schema of its own statement is recent enough."""

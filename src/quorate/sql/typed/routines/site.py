@@ -19,7 +19,7 @@ from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded
-from quorate.sqlvalues import TEXT, quote_ident, sql_error
+from quorate.sqlvalues import ALIAS_TYPES, TEXT, quote_ident, sql_error
 
 CALL_DEPTH_MAX: Final = 24
 """Each level takes some 25 of Python's 1,000 frames."""
@@ -109,6 +109,12 @@ class Services:
             yield
         finally:
             settings.path_of_function = outer
+
+    def respell(self, value: Cell | RowVariable) -> None:
+        """Give a regclass or one of its relatives the name that it has under the current path."""
+        if isinstance(value, Cell) and (kind := value.column.type.element.name) in ALIAS_TYPES:
+            query = "SELECT pg_catalog('respelled', ?, ?)"
+            value.value = self.space.engine.execute(query, (kind, value.value)).get
 
     @contextmanager
     def in_trigger(self) -> Iterator[None]:

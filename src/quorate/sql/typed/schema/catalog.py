@@ -51,6 +51,8 @@ class Catalog:
         # See `SchemaListing`.
         self.by_name = self.listing.by_name
         self.special = self.listing.special.values()
+        # Folded, as the keys of `by_name` are.
+        self.temporary_names: frozenset[str] = frozenset()
         self._tables: dict[str, TableDefinition] = {}
         self._relations: dict[str, Relation] = {}
 

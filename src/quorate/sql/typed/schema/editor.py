@@ -92,7 +92,10 @@ def shown_catalog(space: Workspace, hints: Hints | None) -> Catalog:
     listing = current_listing(space)
     if not _has_temporary(space.engine):
         return Catalog(listing, hints)
-    return Catalog([*listing.rows.values(), *SchemaListing.read(space.engine, "temp").rows.values()], hints)
+    temporary = SchemaListing.read(space.engine, "temp")
+    catalog = Catalog([*listing.rows.values(), *temporary.rows.values()], hints)
+    catalog.temporary_names = frozenset(temporary.by_name)
+    return catalog
 
 
 def current_notes(catalog: Catalog, name: str) -> SchemaEdits:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader
-from quorate.sql.typed.system.objects import PUBLIC, TEMPORARY
+from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, TEMPORARY
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sql.typed.system.type_names import modifiers_of, type_text
 from quorate.sql.typed.type_oids import PG_TYPES
@@ -16,6 +16,20 @@ from quorate.sqlvalues import FORMS, SqlType, alias_form, dumped, mapped, quote_
 
 _PART: Final = r'\s*+(?:"((?:[^"]|"")++)"|([^\s."][^\s.]*+))\s*+'
 _SEARCHED: Final = (TEMPORARY, PUBLIC, "pg_catalog")
+_NAMESPACE_COLUMNS: Final = {
+    "regclass": ("pg_class", "relnamespace"),
+    "regtype": ("pg_type", "typnamespace"),
+    "regproc": ("pg_proc", "pronamespace"),
+    "regprocedure": ("pg_proc", "pronamespace"),
+}
+
+
+def is_hidden(snapshot: CatalogSnapshot, kind: str, oid: int) -> bool:
+    """Return whether an object is in `public`, while the `search_path` lacks that."""
+    if kind not in _NAMESPACE_COLUMNS or not snapshot.settings.search_path.hides_public:
+        return False
+    table, column = _NAMESPACE_COLUMNS[kind]
+    return snapshot.row(table, "oid", oid).get(column) == NAMESPACES[PUBLIC]
 
 
 def _name_parts(text: str) -> list[str]:
@@ -65,7 +79,9 @@ def _type_name(snapshot: CatalogSnapshot, oid: int, modifier: int | None = None)
 
 @catalog_function("format_type")
 def _format_type(snapshot: CatalogSnapshot, oid: int, modifier: int | None = None) -> str:
-    return _type_name(snapshot, oid, modifier) or ("???" if oid else "-")
+    if (name := _type_name(snapshot, oid, modifier)) is None:
+        return "???" if oid else "-"
+    return f"{PUBLIC}.{name}" if is_hidden(snapshot, "regtype", oid) else name
 
 
 def _oid_in(table: str, column: str, snapshot: CatalogSnapshot, text: str) -> int | None:
@@ -119,7 +135,9 @@ _TYPES: Final = {
 @catalog_function("maybe_alias")
 def _maybe_alias(snapshot: CatalogSnapshot, kind: str, text: str) -> str | None:
     oid = _TYPES[kind].oid_of(snapshot, text)
-    return _alias(snapshot, kind, oid) if oid else None
+    if not oid or (is_hidden(snapshot, kind, oid) and not re.match(rf"{_PART}\.", text.partition("(")[0])):
+        return None
+    return _alias(snapshot, kind, oid)
 
 
 @catalog_function("alias")
@@ -128,8 +146,11 @@ def _alias(snapshot: CatalogSnapshot, kind: str, given: int | str) -> str:
         return alias_form(0, "-")
     if isinstance(given, int) or (given.isascii() and given.isdigit()):
         oid = FORMS["oid"].parse(str(given))
-        return alias_form(oid, _TYPES[kind].name_of(snapshot, oid) or str(oid))
+        name = _TYPES[kind].name_of(snapshot, oid) or str(oid)
+        return alias_form(oid, f"{PUBLIC}.{name}" if is_hidden(snapshot, kind, oid) else name)
     if (found := _maybe_alias(snapshot, kind, given)) is None:
+        if _TYPES[kind].oid_of(snapshot, given):  # PostgreSQL would find it for a view or a body after RETURN
+            raise snapshot.settings.search_path.refusal(f'the {kind} "{given}"', "write public. before the name")
         raise sql_error(_TYPES[kind].sqlstate, f'{_TYPES[kind].noun} "{given:.200}" does not exist')
     return found
 
@@ -138,3 +159,10 @@ def _alias(snapshot: CatalogSnapshot, kind: str, given: int | str) -> str:
 def _aliases(snapshot: CatalogSnapshot, kind: str, array: str) -> str:
     items = json.loads(array) if array.startswith("[") else read_literal(array)
     return dumped(mapped(partial(_alias, snapshot, kind), items))
+
+
+@catalog_function("respelled")
+def _respelled(snapshot: CatalogSnapshot, kind: str, form: str) -> str:
+    if form.startswith("["):
+        return dumped(mapped(partial(_respelled, snapshot, kind), json.loads(form)))
+    return _alias(snapshot, kind, int(form.partition(" ")[0]))

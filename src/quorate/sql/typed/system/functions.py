@@ -6,6 +6,7 @@ from quorate.sql.databases.store import store_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import IndexPart
 from quorate.sql.typed.syntax import unsupported
+from quorate.sql.typed.system.aliases import is_hidden
 from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
@@ -18,15 +19,17 @@ from quorate.sqlvalues import dumped, sql_error
 @catalog_function("pg_table_is_visible")
 def _is_table_visible(snapshot: CatalogSnapshot, oid: int) -> bool | None:
     relation = snapshot.objects.by_oid.get(oid)
-    return None if relation is None else relation.schema != "information_schema"
+    if relation is None:
+        return None
+    return relation.schema != "information_schema" and not is_hidden(snapshot, "regclass", oid)
 
 
-def _exists_in(table: str, snapshot: CatalogSnapshot, oid: int) -> bool | None:
-    return True if snapshot.rows(table, "oid", oid) else None
+def _is_visible(kind: str, snapshot: CatalogSnapshot, oid: int) -> bool | None:
+    return not is_hidden(snapshot, f"reg{kind}", oid) if snapshot.rows(f"pg_{kind}", "oid", oid) else None
 
 
 for _kind, _table in {"type": "type", "function": "proc", "collation": "collation", "opclass": "opclass"}.items():
-    catalog_function(f"pg_{_kind}_is_visible")(partial(_exists_in, f"pg_{_table}"))
+    catalog_function(f"pg_{_kind}_is_visible")(partial(_is_visible, _table))
 
 
 @catalog_function("pg_relation_is_publishable")
@@ -37,7 +40,9 @@ def _is_publishable(snapshot: CatalogSnapshot, oid: int) -> bool | None:
 
 @catalog_function("current_schemas")
 def _current_schemas(snapshot: CatalogSnapshot, with_implicit: int) -> str:
-    names = [TEMPORARY, "pg_catalog", PUBLIC] if with_implicit else [PUBLIC]
+    names = [TEMPORARY if one == "pg_temp" else one for one in snapshot.settings.search_path.schemas]
+    if with_implicit:
+        names = [one for one in (TEMPORARY, "pg_catalog") if one not in names] + names
     return dumped([name for name in names if name in snapshot.objects.schemas])
 
 
