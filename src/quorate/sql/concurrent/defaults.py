@@ -37,15 +37,16 @@ class UsedFunctions:
 
     called: set[str] = field(default_factory=set)
     replaced: set[str] = field(default_factory=set)
+    # From the snapshot to the latest schema that the transaction has learnt of.
+    difference: SchemaDifference | None = None
     _compared_schema: bytes = b""
 
     def compare_with(self, space: Workspace, head: Head) -> None:
-        """Note those that a version after the snapshot has replaced. Raise SerializationFailure."""
+        """Note those that a version after the snapshot has replaced."""
         if head.schema not in (space.head.schema, self._compared_schema):
-            difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))
-            self.replaced |= difference.replaced_functions
+            self.difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))
+            self.replaced |= self.difference.replaced_functions
             self._compared_schema = head.schema
-        self.require_current()
 
     def require_current(self) -> None:
         """Raise SerializationFailure if it has called a replaced one."""

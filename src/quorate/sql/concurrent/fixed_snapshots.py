@@ -51,8 +51,10 @@ class UnseenCommits:
         space, snapshot, head = self._space, self._space.head, self._tx.head_in(self.doubts[-1])
         for answer in self.doubts:
             self._check_rows(run, answer.changed or {})
-        if run.error is None and run.changes:
-            self._tx.functions.compare_with(space, head)
+        self._tx.functions.compare_with(space, head)
+        self._tx.functions.require_current()
+        if space.check_dependencies is not None:
+            space.check_dependencies()
         last = self._tx.last_visit
         has_changed_keys = any("\0" in key for answer in self.doubts for key in answer.changed or ())
         if last is not None and not has_changed_keys and last.covers(space, run, head):

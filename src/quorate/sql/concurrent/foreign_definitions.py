@@ -49,7 +49,7 @@ class SchemaDifference:
 
     def __init__(self, old: SchemaListing, new: SchemaListing) -> None:
         self._old = old
-        self._new = new
+        self.new = new
         self._changed = set() if old is new else _definitions(old) ^ _definitions(new)
         # Tables and views; also for their indexes and triggers.
         self.tables = {table for table, _ in self._changed}
@@ -71,7 +71,7 @@ class SchemaDifference:
     @property
     def can_be_copied(self) -> bool:
         """Whether `copy_to` is possible. Only its module can create a virtual table and the tables with its data."""
-        virtual = (one for side in (self._old, self._new) for one in side.special.values() if not one.root_page)
+        virtual = (one for side in (self._old, self.new) for one in side.special.values() if not one.root_page)
         return not any(one.kind == "table" and folded(one.name) in self.tables for one in virtual)
 
     def copy_to(self, engine: apsw.Connection) -> None:
@@ -85,6 +85,6 @@ class SchemaDifference:
             engine.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, was_writable)
         engine.pragma("schema_version", engine.pragma("schema_version") + 1)
         engine.execute("SELECT 1 FROM main.sqlite_schema LIMIT 0")  # makes SQLite read the schema again
-        for _, one in sorted(self._new.rows.items()):
+        for _, one in sorted(self.new.rows.items()):
             if one.sql and folded(one.table) in self.tables:
                 engine.execute(one.sql, can_cache=False)

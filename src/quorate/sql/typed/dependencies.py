@@ -3,24 +3,31 @@
 Each step may show a later version. If every new schema undid the earlier steps, a long statement would never end beside
 a stream of definitions. So it goes on while the objects that the compiler may have looked at are the same. The
 statements inside its functions are compiled when they run, and check the schema by themselves.
+
+Above read committed the shown schema stays, and a write fails instead; see `outdated_definitions.py`.
 """
 
 from collections.abc import Callable, Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, TypeVar
 
+from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference
-from quorate.sql.concurrent.workspace import SchemaChangedError, Workspace
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.workspace import SchemaChangedError
+from quorate.sql.databases.errors import not_serializable
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import written_tables
-from quorate.sql.typed.prepared import Parsed, TypedSchema
+from quorate.sql.typed.outdated_definitions import is_view_replaced, outdated_tables
+from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX
 from quorate.sql.typed.syntax import Reader
-from quorate.sql.typed.tree_search import walk
+from quorate.sql.typed.tree_search import named_tables, walk
 from quorate.sqlcore import Tokens, folded
 
 T = TypeVar("T")
@@ -32,22 +39,72 @@ _PREFIXES: Final = ("", FUNCTION_PREFIX, QUERY_PREFIX, f"{INTERNAL}type_", f"{IN
 class StatementDependencies:
     """Those of one execution. They are only looked for once the schema has changed."""
 
-    def __init__(self, space: Workspace, shown: Callable[[], TypedSchema], schema: TypedSchema, parsed: Parsed) -> None:
+    def __init__(self, driver: Driver, shown: Callable[[], TypedSchema], schema: TypedSchema, parsed: Parsed) -> None:
         # The schema for which the statement was compiled.
         self.schema = schema
-        self._space = space
+        self._driver = driver
+        self._space = driver.space
         self._shown = shown
         self._parsed = parsed
         self._accepted_tag = schema.tag
+
+    def begin(self, prepared: Prepared) -> None:
+        """Check a write against the definitions after its snapshot.
+
+        The request for the lock of a table tells of those. Views and functions have no locks, so they need a read.
+        """
+        if self._fixed_transaction() is None or self._parsed.explanation:
+            return
+        routines = prepared.routines
+        if not isinstance(self._parsed.tree, nodes.Change) and not (routines and routines.has_several_steps):
+            return
+        # The statements inside a routine rely on the read of the outer one.
+        enters_routine = routines is not None and self._parsed.bindings is None
+        entries = map(self.schema.catalog.by_name.get, named_tables(self._parsed.tree))
+        self.check_snapshot(reads_head=enters_routine or any(one and one.kind == "view" for one in entries))
+
+    def _fixed_transaction(self) -> RowTransaction | None:
+        """Return the transaction if it stays on the schema for which the statement was compiled."""
+        tx = self._driver.tx
+        if tx is None or tx.level == READ_COMMITTED or tx.writes_pages or not tx.has_snapshot:
+            return None
+        return tx if self._space.head.schema == self._accepted_tag else None
+
+    def check_snapshot(self, *, reads_head: bool) -> None:
+        """Fail a transaction above read committed if the statement would use an outdated definition."""
+        tx = self._fixed_transaction()
+        if tx is None or not (reads_head or tx.functions.difference):
+            return
+        check = partial(self._require_current, tx, reads_head=reads_head)
+        if self._driver.is_running:
+            check()
+        else:
+            self._driver.guarded("", check)
+
+    def _require_current(self, tx: RowTransaction, *, reads_head: bool) -> None:
+        if reads_head:
+            tx.show_current()
+            tx.functions.compare_with(self._space, current_head(self._space.session))
+        difference = tx.functions.difference
+        if difference is None or not (changed := difference.tables & self._names):
+            return
+        old = self.schema.catalog
+        new = Catalog(difference.new, old.hints)
+        outdated = [name for name in changed if is_view_replaced(name, old, new)]
+        for change in self._changes():
+            outdated += outdated_tables(change, changed, old, new)
+        if outdated:
+            raise not_serializable(f"another transaction has changed the definition of {min(outdated)}")
 
     def check(self) -> None:
         """Raise SchemaChangedError if one of them differs in the shown version. The caller undoes the statement."""
         tag = self._space.head.schema
         if tag != self._accepted_tag:
             difference = SchemaDifference(self.schema.catalog.listing, self._shown().catalog.listing)
-            if difference.concerns(self._stored_names):
+            if difference.concerns(prefix + name for name in self._names for prefix in _PREFIXES):
                 raise SchemaChangedError
             self._accepted_tag = tag
+        self.check_snapshot(reads_head=False)
 
     def run_step(self, step: Callable[[], T]) -> T:
         """Run a compiled piece of the statement. A schema in which they are the same repeats only that piece."""
@@ -64,21 +121,23 @@ class StatementDependencies:
         finally:
             self._space.expected_schema = outer
 
+    def _changes(self) -> list[nodes.Change]:
+        return [node for node in walk(self._parsed.tree) if isinstance(node, nodes.Change)]
+
     @cached_property
-    def _stored_names(self) -> list[str]:
+    def _names(self) -> set[str]:
         """Each name counts for all kinds of objects, also for those that do not exist yet."""
         catalog = self.schema.catalog
         waiting = set(_names_in(self._parsed.text))
-        for node in walk(self._parsed.tree):
-            if isinstance(node, nodes.Change):
-                waiting.update(table for table, _ in written_tables(node, catalog))
+        for change in self._changes():
+            waiting.update(table for table, _ in written_tables(change, catalog))
         found: set[str] = set()
         while waiting:
             name = folded(waiting.pop())
             if name not in found:
                 found.add(name)
                 waiting.update(_names_behind(name, catalog))
-        return [prefix + name for name in found for prefix in _PREFIXES]
+        return found
 
 
 def _names_in(source: str) -> Iterator[str]:

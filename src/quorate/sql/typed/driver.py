@@ -362,12 +362,13 @@ class TypedDriver:
             ):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
-            dependencies = StatementDependencies(space, self._shown, schema, parsed)
+            dependencies = StatementDependencies(self.driver, self._shown, schema, parsed)
             outer_check = space.check_dependencies
             space.check_dependencies = dependencies.check
             if prepared.ids:
                 self._last_values.forget(prepared.ids)
             try:
+                dependencies.begin(prepared)
                 run = partial(self._run_skipping, dependencies) if prepared.source else self._run_prepared
                 if prepared.routines is not None:
                     run = partial(self._run_with_routines, dependencies)

@@ -10,7 +10,8 @@ from typing import Final
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Reader
@@ -59,6 +60,9 @@ def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) 
         driver.guarded(text, lambda: _take_from_readers(tx, request, tables))
     else:
         driver.guarded(text, lambda: _take(tx, request))
+    if had_snapshot and tx.level != READ_COMMITTED and not tx.writes_pages:
+        # Later writes may need no request, and would then miss the definitions before this lock.
+        driver.guarded(text, lambda: tx.functions.compare_with(tx.space, current_head(tx.space.session)))
 
 
 def lock_out_writers(tx: RowTransaction, table: str) -> None:

@@ -264,11 +264,15 @@ class _TableWrite:
     def run(self) -> Outcome:
         plan = self._plan
         second = None
+        locks = transaction_of(self._services).locks
+        lock_count = len(locks.held)
         hold_definition(self._services, self._table.name)
         if plan.insert:
             second = _TableWrite(self._queue, plan.insert, self._values)
             hold_definition(self._services, plan.insert.table.name)
         self._queue.dependencies.check()
+        if len(locks.held) > lock_count:  # it may have waited for a definition
+            self._queue.dependencies.check_snapshot(reads_head=True)
         # The statement must not see what its own triggers write.
         reads_first = self._has_writing_trigger and plan.reads_tables
         if not reads_first:
