@@ -91,7 +91,6 @@ TOPICS = {
     ),
 }
 UNLOCKED_SEQUENCE = "unlocked sequence"
-WHOLE_TABLE = "whole table"
 
 
 class Migration(Scenario):
@@ -122,8 +121,6 @@ class MigrationComparison(Comparison):
         migration = [move.text for move in self.ours[: self.at + 1] if move.session == 0]
         if session == 0 and theirs == WAITS and re.match("(ALTER|DROP) SEQUENCE", migration[-1]):
             return UNLOCKED_SEQUENCE
-        if session != 0 and ours == WAITS and re.search("TRUNCATE.*FOR UPDATE", " ".join(migration)):
-            return WHOLE_TABLE
         if (ours, theirs) == ("42P01", "XX000"):  # the sequence was dropped during the wait
             return OTHER_ERROR
         # The inserter of a child passes a migration that is still waiting for the writers of the parent.

@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.sql.concurrent.impatient_queries import maybe_lock_rows
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.concurrent.write_scopes import ScopedWrite
 from quorate.sql.port.protocol import Conversation
 from quorate.sql.typed.schema import definitions
 from quorate.sql.typed.sequences import key_of_sequence
@@ -45,7 +45,7 @@ BUGS = {
     "a large commit waits": (RowTransaction._maybe_lock_branch, "if is_for_commit and", "if False and", 242),
     "a failed definition stays a migration": (RowTransaction.roll_back_to, "self.branch is not None or", "", 908),
     "DROP IF EXISTS begins a migration": (definitions._drop, "not _existing(editor, kind, names, table)", "False", 852),
-    "NOWAIT waits": (maybe_lock_rows, "not branch.would_wait_for(tables)", "True", 48),
+    "NOWAIT waits": (ScopedWrite._scope_on, "branch.locks_sources_of(text, parameters)", "True", 48),
     "a missing table is read": (Workspace.need, "self.lacks(tables)", "False", 8730),
     "Parse promises columns": (Conversation._on_bind, "if follows_parse", "if False", 36),
 }

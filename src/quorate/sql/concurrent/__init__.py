@@ -13,7 +13,7 @@ The design rests on these choices:
   on commits.
 - A change of the schema has no row log. It locks its tables, and replays the logs of the others on its own pages
   (`sql/concurrent/branches.py`). Merging pages instead would need reserved page numbers and edits of SQLite's free
-  list.
+  list. Its writes to other tables lock rows (`branch_rows.py`).
 - An `INSERT` is rewritten to take its ids from the coordinator. Blocks of ids for each client would not rise in the
   order of inserts, so they need CACHE (`cached_ids.py`).
 - A large transaction keeps its log on disk (`spooled.py`), has its locks packed (`large_runs.py`), and replays the logs

@@ -1,7 +1,7 @@
 """Branches: long work on some tables that does not stop the writers of the others.
 
 A change of the schema has no row log, and a very large log takes too long to replay while other commits wait. So the
-roles are swapped. The transaction stays on one version, its *origin*, and locks the tables that it changes. While it
+roles are swapped. The transaction stays on one version, its *origin*, and locks the tables that it defines. While it
 has the lock BRANCH, every other commit stores its row log in its record, and the branch replays these on top of its own
 pages. It uploads its pages without a lock. Only then do other commits wait, for it to replay the last few logs and to
 make its file the new version.
@@ -10,11 +10,14 @@ A definition has BRANCH for as long as its transaction is open. A large log does
 branch, which gets the logs of the others through FOLLOW, and stores its own for the first one. It has the lock MERGE
 meanwhile, so the definition cannot commit in between.
 
+The later writes of a definition's transaction lock only rows in the other tables; see `branch_rows.py`.
+
 If its locks were lost, it finds a commit without a log or a row of its own tables, and fails.
 """
 
 import contextlib
-from collections.abc import Iterator
+import weakref
+from collections.abc import Container, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -22,13 +25,17 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError
+from quorate.sql.concurrent.branch_rows import BranchRows
 from quorate.sql.concurrent.following import MissingLogError, commits_between, keys_of_longer_logs
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.orphans import Orphans
+from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.staging import MergedCommit, StagedPages
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.errors import not_serializable
+from quorate.sql.databases.errors import ended, not_serializable
 from quorate.sqlcore import (
     Changes,
     Exclusion,
@@ -36,6 +43,7 @@ from quorate.sqlcore import (
     RowChange,
     RowDiffersError,
     Schema,
+    TableFacts,
     Tokens,
     View,
     conflicts_of,
@@ -64,8 +72,7 @@ def table_keys(
 ) -> messages.Keys:
     """Compile a statement, and return what a branch has to lock for it."""
     keys, actions = list[str](), list(_actions(engine, text, parameters))
-    filled = (name for action, name, _ in actions if action in (apsw.SQLITE_INSERT, apsw.SQLITE_CREATE_TABLE))
-    if with_sources and any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled):
+    if with_sources and _fills_new_table(origin, actions):
         # It may be rebuilding a table. What others wrote between this copy and DROP TABLE would be lost.
         for name in filter(None, map(origin.stored_table, _sources(engine, text, parameters))):
             keys += [name, name + messages.REFERENCES]
@@ -89,6 +96,20 @@ def table_keys(
     if engine.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, -1):
         keys = [messages.DATABASE]
     return dict.fromkeys(keys, messages.WRITE)
+
+
+def _fills_new_table(origin: Schema, actions: Iterable[tuple[int, str, str]]) -> bool:
+    filled = (name for action, name, _ in actions if action in (apsw.SQLITE_INSERT, apsw.SQLITE_CREATE_TABLE))
+    return any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled)
+
+
+def _is_own(origin: Schema, owned: Container[str], table: str) -> bool:
+    name = origin.stored_table(table)
+    return name is None or name in owned or messages.DATABASE in owned
+
+
+def _referenced_places(table: TableFacts) -> set[tuple[int, ...]]:
+    return {tuple(one.place for one in key.parent_columns) for key in table.referrers}
 
 
 def _sources(engine: apsw.Connection, text: str, parameters: Any) -> list[str]:
@@ -126,7 +147,7 @@ def _actions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[tu
 class Branch:
     """The branch of one transaction. The workspace shows a version that is after all commits without logs."""
 
-    def __init__(self, space: Workspace, locks: LockHolder) -> None:
+    def __init__(self, space: Workspace, locks: LockHolder, orphans: Orphans) -> None:
         self.origin, self.schema = space.origin, space.planner.schema
         # The sequence of the last commit that it has replayed.
         self.applied = space.head.sequence
@@ -136,11 +157,68 @@ class Branch:
         self.indexed: list[str] = []
         # Whether a table that it fills now could replace its source before the commit.
         self.may_rebuild = True
+        self.rows = BranchRows(space, orphans)
         self._space, self._locks = space, locks
+        # With the `Workspace.definition_count` for which it was made. A change of `owned` drops it.
+        self._planner: tuple[int, Planner] | None = None
+        # The `_referenced_places` of tables in the origin.
+        self._referenced: dict[str, set[tuple[int, ...]]] = {}
         self._pages, self._run = space.session.store.pages, space.session.runner.run
         self._staged: StagedPages | None = None
         # What it has replayed after the upload.
         self._late: Changes | None = None
+
+    def open(self) -> None:
+        """Prepare for further statements. The workspace then moves by replaying the commits of others."""
+        self.rows.note_log()
+        self._space.branch = weakref.proxy(self)  # a cycle would keep a dropped connection open
+
+    def is_own(self, table: str) -> bool:
+        """Return whether no other transaction can write a table. Its ids then do not come from the coordinator."""
+        return _is_own(self.schema, self.owned, table)
+
+    @property
+    def planner(self) -> Planner:
+        """That for the schema with its definitions."""
+        space = self._space
+        if self._planner is None or self._planner[0] != space.definition_count:
+            self._planner = (space.definition_count, Planner(space.schema, partial(_is_own, self.schema, self.owned)))
+        return self._planner[1]
+
+    def move(self, head: Head) -> None:
+        """Show a version, or a later one."""
+        if self._space.has_lost_branch:
+            raise ended("an error has rolled back the transaction")
+        if head.sequence < self.applied:  # an answer of a coordinator that is behind
+            head = self._space.session.latest_view().head
+        self._catch_up(head)
+
+    def keys_for(self, text: str, parameters: Any, *, with_reads: bool) -> messages.Keys:
+        """Return what a statement has to lock if it runs without a log."""
+        space = self._space
+        with_sources = space.locks_sources and self.may_rebuild
+        return table_keys(space.engine, self.schema, text, parameters, with_reads=with_reads, with_sources=with_sources)
+
+    def locks_sources_of(self, text: str, parameters: Any) -> bool:
+        """Return whether a statement may be rebuilding a table, and so needs all rows of that."""
+        if not (self._space.locks_sources and self.may_rebuild and self.tables_read_by(text, parameters)):
+            return False
+        return _fills_new_table(self.schema, _actions(self._space.engine, text, parameters))
+
+    def has_other_keys(self, table: str) -> bool:
+        """Return whether its foreign keys refer to other columns of a table than those that other transactions know.
+
+        Only referenced values have keys. So the two sides would lock different ones, and FOR KEY SHARE would not wait.
+        """
+        space = self._space
+        if table + messages.REFERENCES in self.owned or self.schema.stored_table(table) != table:
+            return False
+        if [*self.schema.listing.mentioning(table, "table")] == [*space.schema.listing.mentioning(table, "table")]:
+            return False
+        if table not in self._referenced:
+            with side_view(space.session, View(self.origin)) as engine:
+                self._referenced[table] = _referenced_places(self.schema.table(engine, table))
+        return self._referenced[table] != _referenced_places(space.schema.table(space.engine, table))
 
     def lock(self, keys: messages.Keys) -> None:
         """Lock some tables, and see all commits that have ended."""
@@ -149,18 +227,16 @@ class Branch:
         if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
-        self.owned = dict.fromkeys(keys, self.applied) | self.owned
-
-    def would_wait_for(self, keys: messages.Keys) -> bool:
-        """Return whether `lock` has to wait. Otherwise it has the keys already."""
-        if keys.keys() <= self.owned.keys() or messages.DATABASE in keys:
-            return False
-        return bool(self._locks.ask(messages.LockRequest(keys=keys, patience=messages.Patience.NOWAIT)).busy)
+        if not keys.keys() <= self.owned.keys():
+            self.owned = dict.fromkeys(keys, self.applied) | self.owned
+            self._planner = None
 
     def release_tables(self, trail_count: int) -> None:
         """Give up what it has locked since one of its savepoints, after a rollback to that."""
         self._locks.release(trail_count, WHOLE_DATABASE)
         self.owned = {key: since for key, since in self.owned.items() if self._locks.held.get(key) == messages.WRITE}
+        self._planner = None
+        self.rows.cut(len(self._space.log))
 
     def tables_read_by(self, text: str, parameters: Any) -> list[str]:
         """Return the tables of a query that other transactions know too."""
@@ -195,11 +271,14 @@ class Branch:
                 raise
             space.run("RELEASE others")
             self.applied = head.sequence
+            if space.branch is not None:
+                space.head = head
 
     def _replay(self, commits: Iterator[tuple[int, list[RowChange]]]) -> None:
         engine = self._space.engine
         keys = RowKeys(schema := Schema(engine))
         conflicts: list[tuple[Exclusion, int]] = []
+        self.rows.begin_replay()
         try:
             with self._space.without_effects():
                 for sequence, changes in commits:
@@ -210,10 +289,14 @@ class Branch:
                     if self._space.uses_own_words(schema, (one.table for one in changes)):
                         raise RowDiffersError("this connection has replaced a function or collation of their table")
                     replay(engine, schema, changes)
+                    self.rows.note_replayed(schema, sequence, changes, self.is_own)
                     conflicts += conflicts_of(engine, schema, changes)
             for exclusion, rowid in conflicts:  # a later part of a large log may have resolved it
-                if exclusion.is_broken_by(engine, rowid):
+                if not exclusion.is_broken_by(engine, rowid):
+                    continue
+                if self.is_uploaded or not self.rows.maybe_defer(exclusion, rowid):
                     raise RowDiffersError(exclusion.message)
+            self.rows.end_replay(has_later_check=not self.is_uploaded)
         except MissingLogError:
             raise not_serializable("its locks were lost, and other transactions have committed meanwhile") from None
         except (RowDiffersError, apsw.ConstraintError, apsw.SQLError, IndexError) as cause:
@@ -256,9 +339,18 @@ class Branch:
             if answer.sequence > self.applied:  # a large log is replayed before other commits have to wait
                 self._catch_up(space.session.latest_view().head)
         self._catch_up(head := self._pages.to_head(self._locks.ask(request).head))
+        if self._locks.loss_count:
+            self.rows.check_lost_locks()
         late = space.take_changes(tag)
         if self._late is None:
             self._late = late
         else:
             self._late.absorb(late)
         return partial(MergedCommit, self._staged, head, self._late, self._changed_tables())
+
+    def check_invariants(self) -> None:
+        """Assert that an open branch agrees with its workspace and its locks."""
+        assert self._space.branch is not None, "the workspace never replays the log of an open branch"
+        assert self.applied == self._space.head.sequence, "statements are validated for the version that they read"
+        assert all(self._locks.held.get(key) == messages.WRITE for key in self.owned), "what it owns is locked"
+        self.rows.check_invariants()

@@ -139,6 +139,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
     if tx.branch is not None:
         if not tx.branch.is_uploaded:
             tx.unlocked.confirm(tx.locks)
+            tx.settle_branch()
             check_references(tx)
         # Its rows are not announced, so that every open statement runs again, and sees the new schema.
         written = messages.Written(tx.branch.tables_with_new_ids(), {}, tag + messages.UNLISTED)
@@ -161,7 +162,7 @@ def build(tx: RowTransaction) -> Callable[[], Commit]:
             space.show(space.head)  # SQLite's count is not reliable after a replay
         if rows is None and messages.BRANCH not in tx.locks.held:  # its holder needs this log
             check_references(tx)
-            return _finish_with_log(tx, Branch(space, tx.locks), tag)
+            return _finish_with_log(tx, Branch(space, tx.locks, tx.orphans), tag)
     check_references(tx)
     assert space.origin.tag == space.head.tag, "the pages are made for the version that the write expects"
     return partial(Commit, pages, space.head, space.take_changes(tag), logs)

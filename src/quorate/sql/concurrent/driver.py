@@ -1,14 +1,13 @@
 """Runs the statements of a connection that has an isolation level.
 
-Queries read a version without locks. Writes and locking queries go through `writes.py`. A change of the schema begins a
-branch (`branches.py`). Anything else needs the turn of the database, as on a connection without a level.
+Queries read a version without locks. Writes and locking queries go through `write_scopes.py`. A change of the schema
+begins a branch (`branches.py`). Anything else needs the turn of the database, as on a connection without a level.
 """
 
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain, islice
 from typing import Any, Final, Protocol, TypeVar
 
 import apsw
@@ -19,35 +18,24 @@ from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.estimates import Estimates
 from quorate.sql.concurrent.holder import LockHolder
-from quorate.sql.concurrent.impatient_queries import maybe_lock_rows
 from quorate.sql.concurrent.item_batches import ItemBatches
 from quorate.sql.concurrent.kinds import Control, StatementKind, control_of, kind_of
 from quorate.sql.concurrent.limits import StatementClock
-from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
+from quorate.sql.concurrent.lockless_statements import run_nested_query, run_setting, start_query
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.query_versions import show_alone, show_in, wait_on_branch
-from quorate.sql.concurrent.results import PART_COUNT, PendingRows
-from quorate.sql.concurrent.runs import UnloggableError
-from quorate.sql.concurrent.spooled_rows import CollectedRows, collected
 from quorate.sql.concurrent.temporary_tables import are_independent
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.concurrent.unlogged import (
-    maybe_prepare_temporary,
-    run_as_is,
-    run_unlogged,
-    write_checked,
-    write_each_checked,
-)
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.concurrent.writes import LockingStatement
-from quorate.sql.databases.errors import aborted, ended, not_serializable, to_sqlite
+from quorate.sql.concurrent.write_scopes import ScopedWrite, WriteScope
+from quorate.sql.databases.errors import aborted, ended, to_sqlite
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import Head, Tokens, messages, with_code
+from quorate.sqlcore import Head, messages, with_code
 
 T = TypeVar("T")
 
@@ -171,7 +159,7 @@ class Driver:
         if self.is_running:  # from a function of the application
             if kind is not StatementKind.QUERY:
                 raise NotSupportedError("a function that SQL calls can only run queries on the same connection")
-            return self._nested_query(statement, items)
+            return run_nested_query(self.space, statement, items)
         if kind is StatementKind.CONTROL:
             connection._trace(statement.text, ())
             self.control(statement.text)
@@ -184,13 +172,6 @@ class Driver:
             self.companion.begin_statement(self)
         self.clock.start(is_schema_change=kind in (StatementKind.SCHEMA, StatementKind.OTHER))
         return self.guarded(statement.shown, partial(self._dispatch, connection, statement, kind, items))
-
-    def _nested_query(self, statement: Statement, items: Sequence[Any]) -> Outcome:
-        """Run a query from a function. The calling statement is in progress, so the version has to stay."""
-        space = self.space
-        if space.missing and space.lacks(space.plans.reads_of(space.engine, statement.text, items[0]).needed_tables):
-            raise not_serializable("another transaction has redefined a table that a function reads")
-        return run_as_is(space.engine, statement.text, items)
 
     def guarded(self, text: str, work: Callable[[], T]) -> T:
         """Do some work of the open transaction, if any, and deal with its errors."""
@@ -274,10 +255,10 @@ class Driver:
                 statement, items[0], knows_tables=is_plain and not statement.pragma and statement.verb != "explain"
             )
         if kind is StatementKind.SETTING:
-            return self._setting(statement)
+            return run_setting(space, tx, statement)
         if tx is None and is_plain and kind is not StatementKind.OTHER:
             return self._alone(statement, kind, items)
-        return self._write(statement, kind, items, is_plain=is_plain)
+        return self._write(statement, items, is_plain=is_plain)
 
     def expect_pages(self, *, is_write: bool) -> None:
         """Prepare for SQLite to read or write anything."""
@@ -296,25 +277,6 @@ class Driver:
         if is_write:
             space.session.store.latest = (Head(), 0)
         space.forget_schema()
-
-    def _setting(self, statement: Statement) -> Outcome:
-        tx, space = self.tx, self.space
-        if tx is not None and not tx.writes_pages:
-            if statement.pragma == "foreign_keys" and space.log:  # a log is checked as a whole, or not at all
-                tx.take_turn()
-            elif statement.pragma != "defer_foreign_keys":  # SQLite refuses some inside a transaction
-                space.finish_queries()
-                space.reset()
-        elif tx is None:
-            space.finish_queries()
-        if tx is None or not tx.has_snapshot:
-            space.forget_schema()
-        if statement.pragma == "page_size":  # SQLite expects to have read it when it opened the file
-            space.engine.pragma("schema_version")
-        outcome = run_as_is(self.space.engine, statement.text, [()])
-        if statement.pragma == "defer_foreign_keys":
-            space.defers_all = bool(space.engine.pragma("defer_foreign_keys"))
-        return outcome
 
     def _query(self, statement: Statement, parameters: Any, *, knows_tables: bool) -> Outcome:
         tx, space, text = self.tx, self.space, statement.text
@@ -345,25 +307,7 @@ class Driver:
                 space.file.engine_cache.enlarge(space.engine, space.head.size_bytes)
         if statement.pragma == "page_size":
             space.engine.pragma("schema_version")
-        cursor = space.engine.cursor()
-        try:
-            first = next(cursor.execute(text, parameters), None)
-            columns = None if first is None else cursor.get_description()
-            rows: CollectedRows = [] if first is None else [first, *islice(cursor, PART_COUNT - 1)]
-            if statement.has_effects:  # they happen now, whether or not the application fetches the rows
-                rows = collected(chain(rows, cursor))
-        except BaseException:
-            cursor.close(force=True)
-            if seen is not None:
-                seen.has_failed = True
-            raise
-        is_complete = statement.has_effects or len(rows) < PART_COUNT
-        if seen is not None:
-            seen.add(rows, is_complete)
-        if is_complete:
-            return Outcome(rows, columns)
-        space.pending.add(rest := PendingRows(cursor, space.file, self.clock, seen))
-        return Outcome(rest.rows(rows), columns)
+        return start_query(space, self.clock, statement, parameters, seen)
 
     def _estimate_for(self, statement: Statement) -> None:
         if self._estimates.want(statement.planned_tables, self.space.head, self.tx):
@@ -375,7 +319,7 @@ class Driver:
         if kind is StatementKind.SCHEMA:
             tx.level = READ_COMMITTED
         try:
-            outcome = self._write(statement, kind, items, is_plain=True)
+            outcome = self._write(statement, items, is_plain=True)
         except apsw.ConstraintError:
             # OR FAIL keeps the earlier rows.
             if (tx.writes_pages or self.space.temporary.has_changes) and self.space.engine.in_transaction:
@@ -387,54 +331,23 @@ class Driver:
             self._end()
         return outcome
 
-    def _write(self, statement: Statement, kind: StatementKind, items: Sequence[Any], *, is_plain: bool) -> Outcome:
-        """Run a statement with the narrowest locks that it can have: rows, tables, or the database."""
-        tx, text = self.tx, statement.text
-        is_narrow = is_plain and kind is not StatementKind.OTHER
-        is_temporary = tx is not None and is_plain and maybe_prepare_temporary(tx, statement, items[0])
-        if tx is not None and is_narrow and kind is not StatementKind.SCHEMA and not (tx.writes_pages or is_temporary):
-            if statement.has_effects:
-                # A first run on an older version would have its effects for rows that no longer match.
-                self.space.finish_queries()
-                tx.show_current()
-            if self._estimates.want(statement.planned_tables, self.space.session.store.latest[0], tx):
-                tx.show_recent()
-                self._estimates.refresh()
-            locking = LockingStatement(tx, self.clock, text, items, statement.steps)
-            try:
-                run = locking.execute()
-                return Outcome(run.rows, run.plan.columns, run.count if statement.changes_rows else -1)
-            except UnloggableError:
-                pass
-            finally:
-                self._is_undoable = not locking.has_rolled_back
-                if locking.has_rolled_back:
-                    self._roll_back()
+    def _write(self, statement: Statement, items: Sequence[Any], *, is_plain: bool) -> Outcome:
         self._is_undoable = False
-        if tx is not None and tx.branch is not None and is_plain and kind is StatementKind.LOCKING:  # noqa: SIM102
-            if (found := maybe_lock_rows(tx, tx.branch, text, items)) is not None:
-                return found
-        is_locking = kind is not StatementKind.SCHEMA and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text))
-        text = without_clauses(text) if is_locking else text
-        is_ready = is_temporary or (
-            tx is not None and is_narrow and tx.maybe_lock_for(text, items[0], with_reads=bool(is_locking))
-        )
-        if not is_ready:
+        write = ScopedWrite(self.space, self.tx, statement, items, is_plain=is_plain)
+        if write.scope is WriteScope.ROWS:
+            try:
+                outcome = write.maybe_run_on_rows(self.clock, self._estimates)
+            finally:
+                self._is_undoable = write.is_undoable
+                if write.has_rolled_back:
+                    self._roll_back()
+            if outcome is not None:
+                return outcome
+        if write.scope is WriteScope.TABLES:
+            write.lock_tables()
+        if write.scope is WriteScope.DATABASE:
             self.expect_pages(is_write=True)
-        self.space.check_schema()
-        if kind in (StatementKind.SCHEMA, StatementKind.OTHER):
-            self.space.note_definition()
-        write = partial(run_unlogged, self.space.engine, statement, text)
-        if kind is StatementKind.WRITE and tx is not None:
-            if statement.steps is not None and statement.steps.postpones_keys:
-                return tx.orphans.checked(partial(write, items), lambda _: False)
-            return write_checked(tx, text, write, items, is_plain=is_plain)
-        if kind is StatementKind.WRITE and self.space.file.has_library:
-            return write_each_checked(self.space, write, items)
-        outcome = write(items)
-        if tx is not None and statement.verb == "drop" and self.space.counts_violations:
-            tx.needs_full_check = True
-        return outcome
+        return write.run_without_log()
 
     def join(self, step: Step) -> None:
         """Add the commands of a service to the open transaction, or commit them."""

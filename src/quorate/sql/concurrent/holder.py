@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+from collections.abc import Container
 from functools import lru_cache, partial
 from itertools import islice, takewhile
 from typing import Final
@@ -123,14 +124,14 @@ class LockHolder(Attendee):
         request.keys = {messages.pack_key(request.pack): messages.SHARE} | request.keys
         return self.ask(request)
 
-    def pack_between(self, start: int, end: int) -> None:
+    def pack_between(self, start: int, end: int, kept: Container[str] = ()) -> None:
         """Pack the keys that are only in a span of the trail, which is released as a whole or not at all.
 
         After an error it is unknown what the coordinator has packed. So the key of the pack enters the span first, and
         the other keys leave it last. In between, a release of the span covers both cases.
         """
         later = {key for key, _ in self.trail[end:]}
-        first_taken = (key for key, before in self.trail[start:end] if not before)
+        first_taken = (key for key, before in self.trail[start:end] if not before and key not in kept)
         keys = {key: self.held[key] for key in first_taken if "\0" in key and key not in later}
         if not keys:
             return

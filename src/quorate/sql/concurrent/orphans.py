@@ -12,7 +12,7 @@ in use only for what this module cannot see: attached tables, and SQLite's own D
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import apsw
 
@@ -33,6 +33,8 @@ from quorate.sqlcore import (
 )
 
 T = TypeVar("T")
+
+_VIOLATED: Final = 'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
 
 
 class Orphan(NamedTuple):
@@ -88,9 +90,26 @@ class Orphans:
 
     def add_from(self, schema: Schema, changes: Iterable[RowChange]) -> None:
         """Remember the orphans of some changes, which were made."""
-        self._add(self._left_by(schema, changes))
+        self.add(self._left_by(schema, changes))
 
-    def _add(self, rows: list[Orphan]) -> None:
+    def follow(self, schema: Schema, changes: Iterable[RowChange]) -> None:
+        """Handle changes that have made no orphan, but may have given one a new identity."""
+
+        def is_moved(one: RowChange) -> bool:
+            if one.old is None or one.new is None:
+                return False
+            table = schema.table(self._space.engine, one.table)
+            return identity_of(table, one.old_rowid, one.old) != identity_of(table, one.new_rowid, one.new)
+
+        if self.rows:
+            self.add_from(schema, filter(is_moved, changes))
+
+    def remaining(self) -> list[Orphan]:
+        """Return the rows that still lack their parents. Their tables must not have been altered."""
+        return [row for row in self.rows if _lacks_parent(self._space.engine, row)]
+
+    def add(self, rows: list[Orphan]) -> None:
+        """Remember some orphans."""
         self.rows += rows
         self._followed.update((row.key, row.identity) for row in rows)
 
@@ -131,7 +150,7 @@ class Orphans:
                 if space.may_be_miscounted(error):  # the caller may try again
                     self._undo(count)
                 elif space.engine.in_transaction and space.engine.total_changes() - space.uncounted != count:
-                    self._add(self._listed(watch))  # those of earlier items, or before OR FAIL
+                    self.add(self._listed(watch))  # those of earlier items, or before OR FAIL
                 raise
             with self._undone_on_error(count):
                 for database, changes in watch.databases.items():
@@ -144,7 +163,7 @@ class Orphans:
                 for row in rows:
                     if is_due(row.key):
                         raise broken_foreign_key(row.key)
-            self._add(rows)
+            self.add(rows)
             if space.counts_violations and not (was_counting or watch.has_attached_changes):
                 space.clear_violation_count()
             return result
@@ -224,3 +243,13 @@ class Orphans:
                         if self._search([(schema, key)]):
                             raise broken_foreign_key(key)
         self.rows = [row for row in self.rows if not is_due(row.key)]
+
+    def check_all_tables(self, *, with_deferred: bool) -> None:
+        """Raise IntegrityError for any orphan, including those that no statement has shown."""
+        space = self._space
+        engine = space.engine
+        schema, found = Schema(engine), list(engine.execute(_VIOLATED))
+        keys = [key for child, at in found for key in schema.table(engine, child).references[at : at + 1]]
+        due = [key for key in keys if with_deferred or space.deferrals.is_immediate(key)]
+        if due or (found and with_deferred):
+            raise broken_foreign_key(*due)

@@ -3,7 +3,7 @@
 import contextlib
 import copy
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -109,8 +109,10 @@ def _parameters(text: str) -> list[str]:
 class Planner:
     """The plans for one version of a schema. All connections of a client share it; each passes its own engine."""
 
-    def __init__(self, schema: Schema) -> None:
+    def __init__(self, schema: Schema, has_own_ids: Callable[[str], bool] = lambda _: False) -> None:
         self.schema = schema
+        # Whether SQLite is to choose the ids of a table, instead of the coordinator.
+        self._has_own_ids = has_own_ids
         self.keys = RowKeys(self.schema)
         # Table → the id after the last one that this client has got.
         self.likely_ids: dict[str, int] = {}
@@ -214,8 +216,9 @@ class Planner:
         if plan.has_triggers:
             plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain)
             named = set(map(tokens.name, range(len(tokens))))
+            shared = [one for one in written if not self._has_own_ids(one.name)]
             plan.renumbered = [
-                one for one in written if folded(one.name) not in named and is_blind_target(self.schema, one)
+                one for one in shared if folded(one.name) not in named and is_blind_target(self.schema, one)
             ]
         elif table is not None and not plan.is_lenient and not plan.has_virtual_tables:
             is_plain = tokens.words.count("select") == (tokens[verb] == "select") and _WIDENING.isdisjoint(tokens.words)
@@ -242,7 +245,7 @@ class Planner:
         does_nothing = tokens.find(("nothing",), end) < len(tokens)
         plan.may_skip = has_option or has_rule or tokens[verb] == "replace" or does_nothing
         plan.is_lenient = plan.may_skip or tokens[end] == "on"
-        needs_ids = tokens[verb] != "update" and not table.primary_key and not table.owner
+        needs_ids = tokens[verb] != "update" and not (table.primary_key or table.owner or self._has_own_ids(name))
         if needs_ids and not (plan.has_triggers and triggers_choose_ids(engine, table, plan.text)):
             plan.takes_one_id = leaves_out_one_id(tokens, table, place)
             has_only_deferred_parents = all(key.is_deferred for key in table.references)

@@ -14,7 +14,7 @@ from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
-from quorate.sql.concurrent.orphans import Orphan, Orphans
+from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.read_locks import UnlockedReads
 from quorate.sql.concurrent.row_keys import add_referenced
@@ -23,53 +23,21 @@ from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.concurrent.temporary_tables import BEGINNING
+from quorate.sql.concurrent.transaction_marks import Savepoint, ShownResult
 from quorate.sql.concurrent.visits import Visit
 from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
-from quorate.sql.databases.errors import broken_foreign_key, not_serializable
+from quorate.sql.databases.errors import not_serializable
 from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
 from quorate.sql.dbapi.results import SeenResult
-from quorate.sqlcore import Head, Schema, added_references, broken_reference, conflicts_of, messages
+from quorate.sqlcore import Head, added_references, broken_reference, conflicts_of, messages
 
 # A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
 _YOUNG: Final = seconds(5)
-_VIOLATED: Final = 'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
 _READ_COUNT_MAX: Final = 1_000
 PACK_KEY_COUNT: Final = 20_000
 """A transaction packs its locks whenever it has got this many more."""
-
-
-@dataclass(eq=False, slots=True)
-class Savepoint:
-    """The lengths of the lists of a transaction."""
-
-    name: str
-    trail_count: int = 0
-    step_count: int = 0
-    use_count: int = 0
-    # See `Branch.applied`.
-    applied: int = 0
-    # See `Deferrals.modes`.
-    modes: Mapping[str, bool] = field(default_factory=dict)
-    setting_count: int = 0
-    # `Orphans.rows` and its length; None while the transaction had a log.
-    orphans: tuple[list[Orphan], int] | None = None
-    defers_all: bool = False
-    event_count: int = 0
-
-
-@dataclass(slots=True)
-class ShownResult:
-    """Something that the application has learnt from the snapshot."""
-
-    # The length of the log at that time.
-    position: int
-    tables: tuple[str, ...]
-    # Returns whether the shown state gives the same result; None if that cannot be tried.
-    is_repeated: Callable[[], bool] | None
-    # Its `took_s` says how long a repetition will take.
-    source: SeenResult | StatementRun | StoredRun | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -127,8 +95,15 @@ class RowTransaction:
 
     @property
     def writes_pages(self) -> bool:
-        """Whether its log has ended, and SQLite runs its statements as they are."""
+        """Whether it may have changes that are not in its log."""
         return self.has_turn or self.branch is not None
+
+    def extend_log(self, entries: RowLog) -> None:
+        """Add those of a statement."""
+        if self.branch is None:
+            self.space.log.extend(entries)
+        else:
+            self.branch.rows.extend_log(entries)
 
     # -- versions --------
 
@@ -205,7 +180,7 @@ class RowTransaction:
         for number in reversed(range(len(ends) - 1)):
             length = len(locks.trail)
             try:
-                locks.pack_between(ends[number], ends[number + 1])
+                locks.pack_between(ends[number], ends[number + 1], self.branch.owned if self.branch else ())
             finally:
                 for later in self.savepoints[number:]:
                     later.trail_count += len(locks.trail) - length
@@ -288,7 +263,10 @@ class RowTransaction:
             locks.release(trail_count)
             raise
         self._end_log()
-        return Branch(space, locks)
+        branch = Branch(space, locks, self.orphans)
+        if not is_for_commit:
+            branch.open()
+        return branch
 
     def _maybe_lock_branch(self, keys: messages.Keys, *, is_for_commit: bool) -> bool:
         """Lock some keys, and make other commits store their logs. Return False if the turn is advised.
@@ -298,7 +276,8 @@ class RowTransaction:
         locks = self.locks
         trail_count = len(locks.trail)
         while True:
-            self.lock_deferred()
+            if is_for_commit:
+                self.lock_deferred()
             for part in filter(None, in_parts(keys)):
                 locks.ask(messages.LockRequest(keys=part))
             wanted = {messages.BRANCH: messages.WRITE, messages.LARGE_LOGS: messages.WRITE}
@@ -352,12 +331,7 @@ class RowTransaction:
             if self.branch is None:
                 return False
         space.finish_queries()
-        branch = self.branch
-        with_sources = space.locks_sources and branch.may_rebuild
-        keys = table_keys(
-            space.engine, branch.schema, text, parameters, with_reads=with_reads, with_sources=with_sources
-        )
-        branch.lock(keys)
+        self.branch.lock(self.branch.keys_for(text, parameters, with_reads=with_reads))
         return True
 
     def take_turn(self) -> None:
@@ -393,6 +367,8 @@ class RowTransaction:
         trail_count = len(self.locks.trail)
         try:
             if self.writes_pages:
+                if not all(modes.values()):
+                    self.settle_branch()
                 deferrals.check(space.engine, deferrals.late, with_deferred=False)
                 self.check_all_references()
             elif space.log:
@@ -404,6 +380,12 @@ class RowTransaction:
             if len(self.locks.trail) > trail_count:
                 self.locks.release(trail_count)
             raise
+
+    def settle_branch(self) -> None:
+        """Lock the deferred parents of the rows of a branch, and see the commits that add or remove them."""
+        if self.branch is not None and (self.space.log or self.orphans.rows):
+            self.lock_deferred()
+            self.branch.lock({})
 
     def _lock_due_parents(self) -> None:
         space = self.space
@@ -417,16 +399,10 @@ class RowTransaction:
 
     def check_all_references(self, *, with_deferred: bool = False) -> None:
         """Raise IntegrityError if a foreign key is violated, for a transaction without a log."""
-        space, engine = self.space, self.space.engine
-        if self.orphans.rows and self.branch is not None:
-            self.branch.lock({})  # another transaction may have committed the parents since the last statement
+        space = self.space
         self.orphans.check(bool if with_deferred else space.is_immediate)
         if space.has_foreign_keys and (self.needs_full_check or space.counts_violations):
-            schema, found = Schema(engine), list(engine.execute(_VIOLATED))
-            keys = [key for child, at in found for key in schema.table(engine, child).references[at : at + 1]]
-            due = [key for key in keys if with_deferred or space.deferrals.is_immediate(key)]
-            if due or (found and with_deferred):
-                raise broken_foreign_key(*due)
+            self.orphans.check_all_tables(with_deferred=with_deferred)
 
     # -- savepoints --------
 
@@ -435,7 +411,6 @@ class RowTransaction:
         space, trail_count = self.space, len(self.holder.trail) if self.holder else 0
         if space.engine.in_transaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
-        applied = self.branch.applied if self.branch else 0
         orphans = (self.orphans.rows, len(self.orphans.rows)) if self.writes_pages else None
         self.savepoints.append(
             Savepoint(
@@ -443,7 +418,6 @@ class RowTransaction:
                 trail_count,
                 len(self.steps),
                 len(self.uses),
-                applied,
                 space.deferrals.modes,
                 len(self.settings),
                 orphans,
@@ -499,7 +473,7 @@ class RowTransaction:
         elif self.writes_pages:
             self.find_orphans_of_log()
         if self.branch is not None:
-            self.branch.applied = max(savepoint.applied, self.branch.origin.sequence)
+            self.branch.applied = space.head.sequence
             self.branch.release_tables(savepoint.trail_count)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
@@ -510,6 +484,7 @@ class RowTransaction:
         if self.has_turn:
             space.session.give_up_turn()
         self.branch = None
+        space.branch = None
         self.has_turn = False
         self.needs_full_check = False
         self.orphans.rows = []

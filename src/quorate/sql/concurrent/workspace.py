@@ -2,7 +2,7 @@
 
 The changes are in an open transaction of SQLite, and also in a row log. To move to another version, the workspace rolls
 SQLite back and replays the log there, with its savepoints. With a long log it replays the commits of the others
-instead; see `following.py`.
+instead; see `following.py`. On an open branch it always does; see `branch_rows.py`.
 """
 
 import contextlib
@@ -18,13 +18,12 @@ from quorate.sql.concurrent import following
 from quorate.sql.concurrent.cached_ids import CachedIds
 from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.foreign_definitions import STATISTICS, SchemaDifference, listing_of, term_tables
-from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
-from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.recorder import Recorder
 from quorate.sql.concurrent.results import PendingRows
+from quorate.sql.concurrent.shown_schemas import ShownSchemas
 from quorate.sql.concurrent.spooled import RowLog
-from quorate.sql.concurrent.temporary_tables import BEGINNING, TemporaryTables
+from quorate.sql.concurrent.temporary_tables import BEGINNING
 from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.sessions import Session
@@ -35,7 +34,6 @@ from quorate.sqlcore import (
     RowChange,
     RowDiffersError,
     Schema,
-    SchemaListing,
     View,
     broken_reference,
     conflicts_of,
@@ -67,26 +65,23 @@ def is_about_foreign_key(error: Exception) -> bool:
     return code == apsw.SQLITE_CONSTRAINT_FOREIGNKEY
 
 
-class Workspace:
+class Workspace(ShownSchemas):
     """The part of one connection."""
 
     def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
-        self.engine, self.file, self.session = engine, file, session
+        super().__init__(engine, file, session)
         self.recorder, self.deferrals = Recorder(engine), Deferrals(engine)
         self.run = engine.cursor().execute
-        # The version whose rows it shows, and the one whose pages SQLite reads. They differ once it has followed.
-        self.head = Head()
+        # The version whose pages SQLite reads. It differs from `head` once it has replayed the commits of others.
         self.origin = self.head
         self.log = RowLog()
-        # See `foreign_definitions.py`. Only the first has folded names. It is empty only if nothing was left out.
-        self.missing: set[str] = set()
+        # The tables that must not be `missing`. Their names are not folded.
         self._needed: set[str] = set()
         # SQLite knows number N as `qN`.
         self.savepoints: list[LogMark] = []
         self.defers_all = False
         # Whether a branch locks the tables that it copies into a new one. PostgreSQL does not.
         self.locks_sources = True
-        self.temporary = TemporaryTables(engine)
         self.cached_ids = CachedIds()
         # Queries that may still read from the shown version.
         self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
@@ -98,15 +93,8 @@ class Workspace:
         self.expected_schema: bytes | None = None
         # Like `check_schema`, but only for the objects that this statement uses.
         self.check_dependencies: Callable[[], None] | None = None
-        # Whether the transaction has changed the schema, and a number that rises with each change and its undoing.
-        self.has_definitions, self.definition_count = False, 1
         # How many runs in a row had a snapshot that the coordinator no longer knew, as after each definition.
         self.forgotten_count = 0
-        self.own_listing: tuple[object, SchemaListing] | None = None
-        self._planner: tuple[bytes, Planner] | None = None
-        self._own_plans: tuple[int, Planner] | None = None
-        self._own_schema: tuple[int, Schema] | None = None
-        self._temporary_schema: tuple[int, Schema] | None = None
 
     @property
     def has_foreign_keys(self) -> bool:
@@ -114,68 +102,14 @@ class Workspace:
         return bool(self.engine.config(_FOREIGN_KEYS, -1))
 
     @property
-    def planner(self) -> Planner:
-        """That of the shown version."""
-        if self._planner is None or self._planner[0] != self.head.schema:
-            self.run("SELECT 1 FROM main.sqlite_schema LIMIT 0")  # makes SQLite read a changed schema
-            store = self.session.store
-            known = store.planner
-            if self.missing:  # its tables may begin on other pages than for the other connections
-                known = (self.head.schema, Planner(Schema(self.engine)))
-            elif known is None or known[0] != self.head.schema:
-                known = store.planner = (self.head.schema, Planner(Schema(self.engine, listing=known_listing(self))))
-            self._planner = known
-        return self._planner[1]
-
-    @property
-    def plans(self) -> Planner:
-        """The planner for the statements of this connection."""
-        shared = self.planner
-        if not self.temporary.exist:
-            return shared
-        own = self._own_plans
-        if own is None or own[0] != self.definition_count or own[1].schema is not shared.schema:
-            own = self._own_plans = (self.definition_count, shared.without_plans())
-        return own[1]
-
-    @property
-    def schema(self) -> Schema:
-        """That of the shown version, with the definitions of the transaction."""
-        if self.session.pinned is None:
-            return Schema(self.engine)
-        if not self.has_definitions:
-            return self.planner.schema
-        if self._own_schema is None or self._own_schema[0] != self.definition_count:
-            self._own_schema = (self.definition_count, Schema(self.engine, listing=known_listing(self)))
-        return self._own_schema[1]
-
-    def schema_of(self, database: str) -> Schema:
-        """Return that of "main" or "temp"."""
-        if database == "main":
-            return self.schema
-        if self._temporary_schema is None or self._temporary_schema[0] != self.definition_count:
-            self._temporary_schema = (self.definition_count, Schema(self.engine, database))
-        return self._temporary_schema[1]
-
-    @property
-    def hides_tables(self) -> bool:
-        """Whether a temporary table has the name of a stored one."""
-        stored = self.planner.schema.entries
-        return any(name in stored and not name.startswith("sqlite_") for name in self.schema_of("temp").entries)
-
-    def forget_schema(self) -> None:
-        """Note that SQLite may have read or made another schema."""
-        self._planner = None
+    def has_lost_branch(self) -> bool:
+        """Whether SQLite has rolled a branch back by itself. No replay can restore that."""
+        return self.branch is not None and not self.engine.in_transaction
 
     def check_schema(self) -> None:
         """Raise SchemaChangedError."""
         if self.expected_schema not in (None, self.head.schema):
             raise SchemaChangedError
-
-    def note_definition(self) -> None:
-        """Note that the connection may have changed its schema."""
-        self.has_definitions = True
-        self.definition_count += 1
 
     def finish_queries(self) -> None:
         """Read the remaining rows of open cursors ahead, so that nothing that follows affects them."""
@@ -195,7 +129,9 @@ class Workspace:
         """Continue on a version. Raise SerializationFailure if the log does not apply there."""
         if head.tag == self.head.tag and self.engine.in_transaction and not stops:
             return
-        if stops or not self.engine.in_transaction or not self._maybe_follow(head):
+        if self.branch is not None:
+            self.branch.move(head)
+        elif stops or not self.engine.in_transaction or not self._maybe_follow(head):
             self.rebase(head, stops)
 
     def rebase(self, head: Head, stops: Sequence[Stop] = ()) -> None:
@@ -283,6 +219,7 @@ class Workspace:
 
     def show(self, head: Head, stops: Sequence[Stop] = ()) -> None:
         """Like `rebase`, but keep the earlier pages. An error changes nothing."""
+        assert self.branch is None, "the log does not have all changes of a branch"
         if self.temporary.are_lost:
             raise ended("an error has rolled back the temporary tables of the transaction")
         before, shapes = self.head, None
@@ -503,6 +440,7 @@ class Workspace:
 
     def reset(self) -> None:
         """Roll SQLite back. The next `move` shows the log again."""
+        self.branch = None
         if self.engine.in_transaction:
             if self.pending and self.engine.txn_state() == apsw.SQLITE_TXN_WRITE:
                 self.finish_queries()

@@ -124,7 +124,8 @@ class LockingStatement:
         except (apsw.SQLError, apsw.IOError, sqlite3.NotSupportedError, UnloggableError):
             # An old version may have another schema, or be gone.
             failure = self._space.file.failure
-            if self._is_fresh or not (failure is None or isinstance(failure.__cause__, HistoryCollected)):
+            may_be_old = failure is None or isinstance(failure.__cause__, HistoryCollected)
+            if self._is_fresh or not may_be_old or self._tx.branch is not None:
                 raise
         self._space.file.take_failure()
         self._undo()
@@ -184,6 +185,8 @@ class LockingStatement:
         has_rolled_back, obstacles = not space.engine.in_transaction, self._obstacles or KeyParts()
         if run.error is not None:
             run.undo()
+            if space.has_lost_branch:  # the driver ends the transaction
+                raise run.error
             if space.temporary.are_lost:
                 self.has_rolled_back = True
                 raise run.error
@@ -215,7 +218,7 @@ class LockingStatement:
         entries = run.log_entries()
         for use in uses:
             self._tx.uses.add(*use)
-        space.log.extend(entries)
+        self._tx.extend_log(entries)
         run.keep()
         if run.guards or (run.conflicts and any(one.is_lock for one in entries)):
             self._locks.has_guards = True
@@ -239,7 +242,7 @@ class LockingStatement:
     def _following(self, run: StatementRun) -> messages.Keys:
         """Return the keys of a follower if the log is getting long."""
         row_count = len(self._space.log) + len(run.changes)
-        if self._may_move and row_count >= following.ROW_COUNT_MIN:
+        if self._may_move and self._tx.branch is None and row_count >= following.ROW_COUNT_MIN:
             return following.keys_of_follower(row_count)
         return {}
 

@@ -19,6 +19,7 @@ import apsw
 from quorate.kernel import SECOND
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.databases.errors import ended
 from quorate.sql.databases.sessions import Session
 from quorate.sql.typed import sequences
@@ -317,6 +318,7 @@ class ConnectionFunctions:
         """Run `nextval`, or `setval` for a value and whether it counts as used."""
         self.settings.require_writable("setval()" if position else "nextval()")
         name = Reader(spelled).table_name()
+        recorded_count = self._recorded_count()
         is_here = self._has_locked(sequences.TABLE, sequences.key_of_sequence(name))
         if position or is_here:
             self._apart.forget(name)
@@ -332,9 +334,15 @@ class ConnectionFunctions:
                 raise
             value = None
         is_of_ids, value = value is None, self._step_ids(name, position) if value is None else value
+        if self._recorded_count() != recorded_count:  # another run would undo this step, and still use its value
+            raise UnloggableError
         if not position or position[1]:
             self.last_values.note_call(name, value, is_next=not position, is_of_ids=is_of_ids)
         return value
+
+    def _recorded_count(self) -> int:
+        driver = self._driver()
+        return 0 if driver is None else len(driver.space.recorder.changes or ())
 
     def _has_ids_alone(self, driver: Driver, table: str) -> bool:
         branch = None if driver.tx is None else driver.tx.branch

@@ -47,9 +47,7 @@ def hold_definition(services: Services, table: str) -> None:
 
     def hold() -> None:
         tx.space.finish_queries()
-        if tx.branch is not None:
-            tx.branch.lock({table: messages.WRITE})
-        elif not tx.has_turn and table not in tx.locks.held:
+        if not tx.has_turn and table not in tx.locks.held:
             tx.locks.ask(messages.LockRequest(keys={table: messages.SHARE}))
             tx.show_current()
         elif not tx.has_turn and not services.state.call_depth:  # LOCK TABLE shows no version after its wait
@@ -71,7 +69,7 @@ def reserve_ids(services: Services, table: str, count: int) -> list[int]:
 def _reserve_ids(tx: RowTransaction, table: str, count: int, last_id: int) -> list[int]:
     space = tx.space
     lowest = max(lowest_new_id(space.engine, space.schema.table(space.engine, table)), last_id + 1)
-    if tx.writes_pages:
+    if tx.has_turn or (tx.branch is not None and tx.branch.is_own(table)):
         set_last_id(lambda *call: space.engine.execute(*call).fetchall(), table, lowest + count - 1)
         return list(range(lowest, lowest + count))
     head = space.head

@@ -1,0 +1,143 @@
+"""After a definition, the writes of a transaction to other tables lock only their rows and values."""
+
+import sqlite3
+
+import pytest
+
+from quorate.sql import IntegrityError, LockTimeout
+from quorate.sql.concurrent import transaction
+from tests.unit.test_sql_bystanders import ADD, TRIGGER, typed  # noqa: F401  (a fixture)
+from tests.unit.test_sql_large_writes import _smaller_limits  # noqa: F401  (a fixture)
+from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
+
+# ruff: noqa: F811
+BEGIN = "BEGIN; CREATE TABLE made (n int)"
+ADD_OTHER = "UPDATE shops SET n = n + 10 WHERE id = 2"
+NEW_SHOP = "INSERT INTO shops (n) VALUES (0) RETURNING id"
+LATE = "CREATE TABLE late (id int PRIMARY KEY, shop int REFERENCES shops DEFERRABLE INITIALLY DEFERRED)"
+
+
+def column(sql, text):
+    return [row[0] for row in sql.execute(text)]
+
+
+@pytest.mark.parametrize("has_trigger", [False, True])
+@pytest.mark.parametrize("definition", ["CREATE TABLE made (n int)", "ANALYZE", "ALTER TABLE sales ADD m int"])
+def test_other_rows_and_new_ids_stay_free(typed, definition, has_trigger):
+    one, _, impatient = typed
+    if has_trigger:
+        one.execute(TRIGGER.replace("UPDATE", "UPDATE OR INSERT"))
+    one.execute(f"BEGIN; {definition}; {ADD}")
+    impatient.execute(ADD_OTHER)
+    assert [column(sql, NEW_SHOP) for sql in (one, impatient, one)] == [[3], [4], [5]]
+    assert column(one, "SELECT nextval('shops_id_seq')") == [6]
+    with pytest.raises(LockTimeout, match="a row of shops"):
+        impatient.execute(ADD)
+    one.execute(f"{ADD_OTHER}; COMMIT")
+    assert column(impatient, NEW_SHOP) == [7]
+    assert column(impatient, "SELECT n FROM shops ORDER BY id") == [2, 22, 0, 0, 0, 0]
+
+
+def test_a_rollback_to_a_savepoint_frees_its_rows_and_keeps_other_commits(typed):
+    one, _, impatient = typed
+    one.execute(f"{BEGIN}; SAVEPOINT s; {ADD}; {NEW_SHOP}")
+    impatient.execute(ADD_OTHER)
+    one.execute(f"{ADD_OTHER}; ALTER TABLE shops ADD m int; {ADD}; ROLLBACK TO s")
+    one._driver.tx.branch.check_invariants()
+    impatient.execute(ADD)
+    assert column(one, f"{ADD}; {NEW_SHOP}") == [4]
+    assert column(one, "COMMIT; SELECT n FROM shops ORDER BY id") == [3, 12, 0]
+
+
+def test_a_long_transaction_sees_the_rows_of_a_migration(typed):
+    one, other, _ = typed
+    other.execute("BEGIN; INSERT INTO notes SELECT generate_series(1, 600)")
+    one.execute(f"{BEGIN}; {ADD}; COMMIT")
+    assert column(other, f"INSERT INTO notes VALUES (0); {ADD} RETURNING n") == [3]
+
+
+def test_a_large_update_is_never_replayed(typed):
+    one, _, impatient = typed
+    one.execute("INSERT INTO shops (n) SELECT generate_series(1, 600)")
+    one.execute(BEGIN)
+    for _ in range(3):
+        one.execute("UPDATE shops SET n = n + 1 WHERE id > 2")
+        impatient.execute(ADD)
+    assert one._driver.space.replayed_count == 0
+    assert column(one, "COMMIT; SELECT sum(n) FROM shops") == [6 + sum(range(4, 604))]
+
+
+@pytest.mark.parametrize(
+    "later", ["SELECT 1", "ALTER TABLE late RENAME TO renamed", "SELECT * FROM shops; UPDATE late SET id = 7"]
+)
+@pytest.mark.parametrize("end", ["COMMIT", "SET CONSTRAINTS ALL IMMEDIATE"])
+@pytest.mark.parametrize("is_removed_first", [False, True])
+def test_a_deferred_parent_that_another_transaction_removes_is_missed(typed, later, end, is_removed_first):
+    one, other, _ = typed
+    one.execute(LATE)
+    one.execute(f"{BEGIN}; INSERT INTO late VALUES (1, 1)")
+    steps = [(one, later), (other, "DELETE FROM shops WHERE id = 1")]
+    for sql, text in reversed(steps) if is_removed_first else steps:
+        sql.execute(text)
+    with pytest.raises(IntegrityError):
+        one.execute(end)
+
+
+def test_a_deferred_duplicate_survives_an_update_of_its_other_row(typed):
+    one, _, impatient = typed
+    one.execute("ALTER TABLE shops ADD m int, ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
+    with pytest.raises(IntegrityError):
+        one.execute(f"{BEGIN}; {ADD}; COMMIT")
+    one.execute(f"{BEGIN}; {ADD}")
+    impatient.execute("UPDATE shops SET m = 1 WHERE id = 2")
+    assert column(one, f"{ADD_OTHER}; COMMIT; SELECT n FROM shops ORDER BY id") == [2, 12]
+
+
+@pytest.mark.parametrize("definition", ["DROP TABLE sales", "ALTER TABLE sales DROP CONSTRAINT sales_shop_fkey"])
+def test_a_shared_key_holds_after_its_last_foreign_key_is_dropped(typed, definition):
+    one, _, impatient = typed
+    one.execute("BEGIN; SELECT * FROM shops WHERE id = 2 FOR KEY SHARE")
+    with pytest.raises(LockTimeout):
+        impatient.execute(f"BEGIN; {definition}; DELETE FROM shops WHERE id = 2")
+
+
+def test_a_shared_key_holds_after_its_first_foreign_key_is_added(typed):
+    one, other, _ = typed
+    one.execute("INSERT INTO sales (shop) VALUES (1)")
+    one.execute("BEGIN; CREATE TABLE made (sale int REFERENCES sales); SELECT * FROM sales FOR KEY SHARE")
+    with pytest.raises(LockTimeout):
+        other.execute("SELECT * FROM sales FOR UPDATE NOWAIT")
+
+
+def test_restarted_ids_do_not_come_from_the_coordinator(typed):
+    one, _, impatient = typed
+    fill = "INSERT INTO sales (shop) SELECT 1 FROM generate_series(1, 600)"
+    one.execute(fill)
+    one.execute(f"BEGIN; TRUNCATE sales RESTART IDENTITY; {fill}")
+    impatient.execute("DELETE FROM shops WHERE id = 2")
+    assert column(one, "COMMIT; INSERT INTO sales (shop) VALUES (1) RETURNING id") == [601]
+
+
+def test_a_second_run_loses_no_step_of_a_new_sequence(typed):
+    one, other, _ = typed
+    one.execute(f"BEGIN; CREATE SEQUENCE numbers; {NEW_SHOP}")
+    other.execute(f"BEGIN; {NEW_SHOP}; ROLLBACK")  # the next guess of an id is wrong
+    assert column(one, "INSERT INTO shops (n) VALUES (nextval('numbers')) RETURNING n") == [1]
+    assert column(one, "COMMIT; SELECT nextval('numbers')") == [2]
+
+
+def test_the_lock_of_a_sequence_is_not_packed(typed, monkeypatch):
+    monkeypatch.setattr(transaction, "PACK_KEY_COUNT", 1)
+    *_, one = typed
+    one.execute("CREATE SEQUENCE numbers")
+    one.execute(f"BEGIN; ALTER SEQUENCE numbers RESTART 5; {ADD}; SAVEPOINT s; {ADD_OTHER}; ROLLBACK TO s")
+    assert column(one, "SELECT nextval('numbers')") == [5]
+
+
+def test_or_rollback_ends_the_definition_too(site):
+    one = site.begin()
+    one.execute("CREATE TABLE made (n)")
+    with pytest.raises(sqlite3.IntegrityError):
+        one.executemany("INSERT OR ROLLBACK INTO t (name) VALUES (?)", [("x",), ("a",)])
+    assert not one.in_transaction
+    assert column(one, "SELECT count(*) FROM t UNION ALL SELECT 1 FROM sqlite_schema WHERE name = 'made'") == [3]
