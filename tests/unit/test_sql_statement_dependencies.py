@@ -68,3 +68,18 @@ def test_an_old_snapshot_stores_nothing_after_a_call_of_a_replaced_function(type
     with pytest.raises(SerializationFailure, match="replaced the function rate"):
         one.execute("INSERT INTO notes VALUES (1); COMMIT")
     assert other.execute("SELECT * FROM notes").fetchall() == []
+
+
+@pytest.mark.parametrize("text", ["DO $$BEGIN UPDATE shops SET n = rate() WHERE id = 1; END$$", "COMMIT"])
+def test_a_replaced_function_is_noticed_although_no_further_lock_is_needed(typed, text):
+    one, other, _ = typed
+    other.execute(
+        f"{FUNCTION('rate', 'int', 'RETURN 1')}; {FUNCTION('rated', 'trigger', 'PERFORM rate(); RETURN NEW')}"
+    )
+    other.execute(
+        "CREATE CONSTRAINT TRIGGER t AFTER INSERT ON notes INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION rated()"
+    )
+    one.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE shops SET n = 0; INSERT INTO notes VALUES (1)")
+    other.execute(FUNCTION("rate", "int", "RETURN 2"))
+    with pytest.raises(SerializationFailure, match="replaced the function rate"):
+        one.execute(text)

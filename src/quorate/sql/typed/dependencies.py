@@ -66,7 +66,7 @@ class StatementDependencies:
     def _fixed_transaction(self) -> RowTransaction | None:
         """Return the transaction if it stays on the schema for which the statement was compiled."""
         tx = self._driver.tx
-        if tx is None or tx.level == READ_COMMITTED or tx.writes_pages or not tx.has_snapshot:
+        if tx is None or not _stays(tx):
             return None
         return tx if self._space.head.schema == self._accepted_tag else None
 
@@ -83,8 +83,7 @@ class StatementDependencies:
 
     def _require_current(self, tx: RowTransaction, *, reads_head: bool) -> None:
         if reads_head:
-            tx.show_current()
-            tx.functions.compare_with(self._space, current_head(self._space.session))
+            _compare_with_current(tx)
         difference = tx.functions.difference
         if difference is None or not (changed := difference.tables & self._names):
             return
@@ -138,6 +137,22 @@ class StatementDependencies:
                 found.add(name)
                 waiting.update(_names_behind(name, catalog))
         return found
+
+
+def note_later_definitions(driver: Driver) -> None:
+    """Tell a transaction whose snapshot stays of the definitions since. Its next writes may need no request."""
+    tx = driver.tx
+    if tx is not None and _stays(tx):
+        driver.guarded("", partial(_compare_with_current, tx))
+
+
+def _stays(tx: RowTransaction) -> bool:
+    return tx.level != READ_COMMITTED and tx.has_snapshot and not tx.writes_pages
+
+
+def _compare_with_current(tx: RowTransaction) -> None:
+    tx.show_current()
+    tx.functions.compare_with(tx.space, current_head(tx.space.session))
 
 
 def _names_in(source: str) -> Iterator[str]:

@@ -10,9 +10,9 @@ from typing import Final
 
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.holder import describe_wait
-from quorate.sql.concurrent.options import READ_COMMITTED
-from quorate.sql.concurrent.transaction import RowTransaction, current_head
+from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.errors import lock_timeout
+from quorate.sql.typed.dependencies import note_later_definitions
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.volatility import relations_below
@@ -60,9 +60,7 @@ def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) 
         driver.guarded(text, lambda: _take_from_readers(tx, request, tables))
     else:
         driver.guarded(text, lambda: _take(tx, request))
-    if had_snapshot and tx.level != READ_COMMITTED and not tx.writes_pages:
-        # Later writes may need no request, and would then miss the definitions before this lock.
-        driver.guarded(text, lambda: tx.functions.compare_with(tx.space, current_head(tx.space.session)))
+    note_later_definitions(driver)
 
 
 def lock_out_writers(tx: RowTransaction, table: str) -> None:

@@ -8,7 +8,7 @@ from msgspec import msgpack
 
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
-from quorate.sql.typed.dependencies import StatementDependencies
+from quorate.sql.typed.dependencies import StatementDependencies, note_later_definitions
 from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.routines.compiling import RoutinePlan
 from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_kinds
@@ -86,6 +86,7 @@ class RoutineRuntime:
             raise unsupported("DO in another language than plpgsql")
         reader.expect_end()
         with self._site._as_one(self._site.driver.level), self._services.as_statement():
+            note_later_definitions(self._site.driver)
             self._current_schema()
             Interpreter(self._services, FunctionDefinition("", "plpgsql", body), {}).run()
 
@@ -124,6 +125,7 @@ class RoutineRuntime:
         history = transaction_of(services).trigger_events
         done_count = 0
         with services.as_statement():
+            note_later_definitions(services.driver)
             while done_count < len(history):  # a trigger may add events
                 pending = pending_kinds(history, done_count)
                 done_count = len(history)
