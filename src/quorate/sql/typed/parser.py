@@ -6,7 +6,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
-from quorate.sql.typed.tree_search import named_tables
+from quorate.sql.typed.tree_search import named_tables, walk
 from quorate.sqlcore import folded
 from quorate.sqlvalues import needs_postgresql, sql_error
 
@@ -18,6 +18,37 @@ _LOCKS: Final = ("for update", "for no key update", "for share", "for key share"
 
 def _selected_from(query: Query) -> Query:
     return Query(nodes.Select([(nodes.Star(), "")], FromItem(query)))
+
+
+def _sorts_by_computed_outputs(query: Query, order: list[nodes.SortKey]) -> bool:
+    """Return whether an order has expressions on the result of a query, which only an enclosing query can compute."""
+    computed = [key.term for key in order if not isinstance(key.term, nodes.Reference | nodes.Constant)]
+    if not isinstance(query.body, nodes.Select) or query.body.is_distinct:
+        return bool(computed)
+    aliases = {alias for _, alias in query.body.items}
+    return any(isinstance(one, nodes.Reference) and not one.table and one.column in aliases for one in walk(computed))
+
+
+def _merged(inner: Query, outer: Query) -> Query:
+    """Move the clauses of `outer`, which selects from `inner`, into that query.
+
+    PostgreSQL reads `(… LIMIT 3) OFFSET 2` as one query with three rows. It refuses a clause that stands on both
+    sides of the parenthesis. Earlier releases applied such a clause to the inner result, so that meaning stays.
+    """
+    if (inner.order and outer.order) or (inner.limit and outer.limit) or (inner.offset and outer.offset):
+        return outer
+    if _sorts_by_computed_outputs(inner, outer.order):
+        if not inner.locking:  # without its limit, the inner query would lock all rows
+            outer.limit = outer.limit or inner.limit
+            outer.offset = outer.offset or inner.offset
+            inner.limit = None
+            inner.offset = None
+        return outer
+    inner.order = inner.order or outer.order
+    inner.limit = inner.limit or outer.limit
+    inner.offset = inner.offset or outer.offset
+    inner.locking += outer.locking
+    return inner
 
 
 class _CommonInsert(NamedTuple):
@@ -107,7 +138,11 @@ class Parser(TermParser):
     def _query_after(self, first: Query) -> Query:
         query = self._compound(self._compound(first, "intersect"), "union", "except")
         if self.word in ("order", "limit", "offset", "fetch") and (query.limit or query.offset):
-            query = _selected_from(query)
+            return _merged(query, self._last_clauses(_selected_from(query)))
+        return self._last_clauses(query)
+
+    def _last_clauses(self, query: Query) -> Query:
+        """Read the order, the limits and the locks of a query."""
         query.order = self._order() or query.order
         while word := self.take("limit", "offset", "fetch first", "fetch next", *_LOCKS):
             if word == "limit":
@@ -176,7 +211,7 @@ class Parser(TermParser):
             origin = Join(origin, self._joins(self._from_item()))
         return origin
 
-    def _joins(self, left: FromItem | Join) -> FromItem | Join:
+    def _joins(self, left: FromItem | Join, *, is_nested: bool = False) -> FromItem | Join:
         may_nest = True
         while self.word in _JOINS:
             is_natural, kind = bool(self.take("natural")), self.take("left", "right", "full") or "inner"
@@ -186,17 +221,28 @@ class Parser(TermParser):
             if may_nest and needs_condition and self.word in _JOINS:
                 right = self._nested_joins(right)
                 may_nest = self.word not in _JOINS  # a chain without conditions would take exponential time
-            left = Join(left, right, kind, self._condition("on"), is_natural=is_natural)
-            if self.take("using"):
+            if is_nested and not needs_condition:  # ON or USING belongs to the enclosing join
+                left = Join(left, right, kind, is_natural=is_natural)
+                continue
+            condition = None if self._is_at_upsert() else self._condition("on")
+            left = Join(left, right, kind, condition, is_natural=is_natural)
+            if not (is_nested and condition) and self.take("using"):
                 left.using = self.enclosed(self.name)
                 left.using_alias = self.name() if self.take("as") else ""
         return left
 
+    def _is_at_upsert(self) -> bool:
+        """Return whether ON CONFLICT follows. The condition of a join can also begin with the name `conflict`."""
+        if not self.has("on conflict ("):
+            return self.has("on conflict do") or self.has("on conflict on constraint")
+        # After a call of a function with that name, DO can only come after another ON.
+        return next((word for word in self.words[self.place + 1 :] if word in ("do", "on")), "") == "do"
+
     def _nested_joins(self, first: FromItem | Join) -> FromItem | Join:
         """Read the right side of `a JOIN b JOIN c ON … ON …`. Without the second ON, SQLite joins from the left."""
         before = (self.place, self.position_count, self.mark_count)
-        nested = self._joins(first)
-        if self.word in ("on", "using") and self.peek() != "conflict":
+        nested = self._joins(first, is_nested=True)
+        if self.word in ("on", "using") and not self._is_at_upsert():
             return nested
         self.place, self.position_count, self.mark_count = before
         return first
