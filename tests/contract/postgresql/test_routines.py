@@ -1,7 +1,7 @@
 """Functions, DO blocks and triggers have PostgreSQL's results, errors and notices.
 
 In `routines.sql`, a heading begins a script and an indented line continues a statement. `!` marks a statement that
-fails in both systems, and `?` one that only Quorate refuses.
+fails in both systems, and `?` one that only Quorate refuses. `names.sql` continues it; there `_LONG` stands for 65 bytes.
 """
 
 import re
@@ -15,7 +15,8 @@ from tests.contract.postgresql.outcomes import empty_pair
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-COMMON, *PARTS = re.split(r"^-- (.*)\n", Path(__file__).with_name("routines.sql").read_text(), flags=re.MULTILINE)
+TEXT = "".join(Path(__file__).with_name(one).read_text() for one in ("routines.sql", "names.sql"))
+COMMON, *PARTS = re.split(r"^-- (.*)\n", TEXT.replace("_LONG", "_long" * 13), flags=re.MULTILINE)
 SCRIPTS = dict(zip(PARTS[::2], PARTS[1::2], strict=True))
 
 

@@ -90,7 +90,7 @@ def _is_own(call: nodes.FunctionCall, arguments: Sequence[Value]) -> bool:
 
 def is_built_in(name: str) -> bool:
     """Return whether PostgreSQL has a function of that name which the compiler knows."""
-    special = ("count", "min", "max", "coalesce", "greatest", "least", "nullif", "enum_range")
+    special = ("count", "min", "max", "coalesce", "greatest", "least", "nullif", "enum_range", "pg_typeof")
     return name in SIGNATURES or name in (*special, *RANKINGS, *OF_OTHER_ROWS, *_CASTS)
 
 

@@ -188,7 +188,7 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
         query = nodes.Query(nodes.ValueRows([[_DEFAULT] * len(columns)]))
     if query.is_bare and isinstance(query.body, nodes.ValueRows):
         columns = columns if names else columns[: len(query.body.rows[0])]
-        if len(query.body.rows) == 1 and table.is_typed and _may_use_sequences(query.body, scope):
+        if len(query.body.rows) == 1 and table.is_typed and _needs_order(query.body, table, scope):
             return _row_in_order(query.body.rows[0], columns, table, scope)
         others = _left_out(table, columns, query, scope)
         texts = ", ".join(
@@ -204,14 +204,18 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
     return columns + others, f"{rows.text(values + [one.default for one in others])} WHERE 1"
 
 
-def _may_use_sequences(tree: object, scope: Scope) -> bool:
+def _needs_order(tree: object, table: Relation, scope: Scope) -> bool:
+    """Return whether new values may depend on each other through a sequence."""
+    defaults = [one.default for one in table.columns.values()]
+    if any("pg_currval" in one for one in defaults) or len([one for one in defaults if "pg_nextval" in one]) > 1:
+        return True
     names = (folded(one.name) for one in walk(tree) if isinstance(one, nodes.FunctionCall))
     return any(one in ("nextval", "currval", "lastval") or scope.unit.is_stored_function(one) for one in names)
 
 
 def in_table_order(assignments: nodes.Assignments, table: Relation, scope: Scope) -> nodes.Assignments:
     """Return them in the order in which PostgreSQL computes them, if that may matter."""
-    if not _may_use_sequences(assignments, scope):
+    if not _needs_order(assignments, table, scope):
         return assignments
     places = {name: place for place, name in enumerate(table.columns)}
     return sorted(assignments, key=lambda one: places.get(folded(one[0][0]), 0))
@@ -231,8 +235,8 @@ def _row_in_order(
 def _left_out(table: Relation, given: Sequence[TypedColumn], rows: nodes.Query, scope: Scope) -> list[TypedColumn]:
     """Return the columns whose defaults follow the values of each row. SQLite may compute all rows before its own."""
     others = [one for one in table.columns.values() if one not in given]
-    numbered = [one for one in others if "pg_nextval" in one.default]
-    if numbered and not _may_use_sequences(rows, scope):
+    numbered = [one for one in others if "pg_nextval" in one.default or "pg_currval" in one.default]
+    if numbered and not _needs_order(rows, table, scope):
         numbered = []
     return [one for one in others if one.has_old_default or one in numbered]
 

@@ -29,13 +29,14 @@ from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.routines.state import RoutineState
 from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
-from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.schema.texts import chosen_name, shortened
 from quorate.sql.typed.sequence_connection import SequenceConnection
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader
+from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
 from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
@@ -58,7 +59,11 @@ def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
     """Return the table whose generated ids PostgreSQL would take from a sequence."""
     tables = (catalog.describe(name) for name in catalog.names() if sequence.startswith(name[:14]))
     keys = ((table.name, key.name) for table in tables if table and (key := rowid_column(table)))
-    return next((table for table, key in keys if chosen_name(table, [key], "seq") == sequence), None)
+    found = [table for table, key in keys if chosen_name(table, [key], "seq") == sequence]
+    if len(found) > 1:
+        what = f'the sequence "{sequence}", whose name fits both "{found[0]}" and "{found[1]}",'
+        raise unsupported(what, "rename one of the tables")
+    return found[0] if found else None
 
 
 def _random_bytes(count: int) -> bytes:
@@ -333,6 +338,8 @@ class ConnectionFunctions:
             if not str(error).startswith("no such table"):
                 raise
             value = None
+        if value is None and shortened(name) != name:
+            return self._step(quoted(shortened(name)), *position)
         is_of_ids, value = value is None, self._step_ids(name, position) if value is None else value
         if self._recorded_count() != recorded_count:  # another run would undo this step, and still use its value
             raise UnloggableError
@@ -351,8 +358,18 @@ class ConnectionFunctions:
         return self._has_locked("sqlite_sequence")
 
     def _step_ids(self, name: str, position: tuple[int, ...]) -> int:
-        if (table := table_of_ids(self._catalog(), name)) is None:
+        catalog = self._catalog()
+        table = catalog.describe(table_of_ids(catalog, name) or "")
+        if table is None or (key := rowid_column(table)) is None:
             raise sequences.missing_sequence(name)
+        limit = 2 ** (INTEGER_BITS[key.type.name if key.is_typed else "int8"] - 1)
+        if position and position[0] >= limit:
+            raise sql_error("22003", f'setval: value {position[0]} is out of bounds for sequence "{name}"')
+        if (value := self._move_ids(table.name, position)) >= limit:
+            raise sequences.exhausted(name)
+        return value
+
+    def _move_ids(self, table: str, position: tuple[int, ...]) -> int:
         driver = self._driver()
         if driver is not None and not self._has_ids_alone(driver, table):
             driver.space.cached_ids.forget(table)
@@ -372,7 +389,8 @@ class ConnectionFunctions:
     def _serial_sequence(self, table_name: str, column_name: str) -> str | None:
         # A query of pg_catalog may ask for each column.
         catalog = self._system.objects.catalog if self._is_system_current else self._catalog()
-        table = catalog.describe(Reader(table_name).table_name())
+        given = Reader(table_name).table_name()
+        table = catalog.describe(given) or catalog.describe(shortened(given))
         if table is None and self._is_system_current and self._system.call("maybe_alias", "regclass", table_name):
             return None
         if table is None or (column := table.column(column_name)) is None:

@@ -35,6 +35,7 @@ from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.long_names import is_defined, may_have_long_names, with_short_names
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.own_functions import with_own_functions
 from quorate.sql.typed.path_checks import check_utility
@@ -42,12 +43,14 @@ from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, p
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.definitions import run_definition
-from quorate.sql.typed.schema.editor import shown_catalog
-from quorate.sql.typed.schema.errors import translated
+from quorate.sql.typed.schema.definitions import drop_sequence_users, run_definition
+from quorate.sql.typed.schema.editor import Editor, shown_catalog
+from quorate.sql.typed.schema.errors import is_id_too_large, translated
+from quorate.sql.typed.schema.namesakes import is_skipped
 from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
 from quorate.sql.typed.schema.tables import separate_ids
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
+from quorate.sql.typed.sequences import TABLE, all_sequences, exhausted
 from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
@@ -251,6 +254,16 @@ class TypedDriver:
             refuse_if_aborted(self._connection, statements[0])
         return statements
 
+    def with_short_names(self, text: str, *, is_plain: bool = True) -> str:
+        """See `long_names.py`."""
+        if not self._connection._is_strict or (is_plain and not may_have_long_names(text)):
+            return text
+        return with_short_names(text, self._has_name)
+
+    def _has_name(self, name: str) -> bool:
+        catalog = self.catalog()
+        return is_defined(catalog, name) or (TABLE in catalog.by_name and name in all_sequences(self.run))
+
     def _execute_whole(self, plain: PlainStatement) -> Outcome:
         """Run a statement of a script. Its error is translated before a rollback removes the tables that it names."""
         self._connection._watch.start(plain.text)
@@ -260,6 +273,8 @@ class TypedDriver:
 
     def _execute_one(self, plain: PlainStatement, parameters: Any) -> Outcome:
         sql, verb = plain
+        if verb in COMPILED_VERBS or verb in _WITH_NAMES or verb in ("set", "reset", "show", "vacuum"):
+            sql = self.with_short_names(sql)
         if verb in COMPILED_VERBS:
             parsed = parse_for(sql, self._space.own_words)
             outcome = self._run_compiled(parsed, [parsed.bind(parameters)])
@@ -285,7 +300,10 @@ class TypedDriver:
             self._settings.apply()
             self.selected_count = -1
             with self._as_one(), in_zone(self._settings.time_zone), with_own_functions(self._space.own_words):
-                self.define(sql)
+                # Otherwise this would count as another run of the last statement, and get its numbers and random ids.
+                self._functions.begin_statement(self.driver)
+                if not (self._connection._is_strict and is_skipped(self, sql)):
+                    self.define(sql)
             return Outcome((), (), self.selected_count if self._connection._is_strict else -1)
         if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):
             if parameters:
@@ -337,7 +355,7 @@ class TypedDriver:
             raise sql_error("42601", "You can only execute one statement at a time.")
         if verb not in COMPILED_VERBS:
             raise ProgrammingError("executemany() can only execute DML statements.")
-        parsed, rest, count = parse_for(sql, self._space.own_words), iter(items), 0
+        parsed, rest, count = parse_for(self.with_short_names(sql), self._space.own_words), iter(items), 0
         if isinstance(parsed.tree, nodes.Query):
             return sum(1 for item in rest for _ in self._run_compiled(parsed, [parsed.bind(item)]).rows)
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):
@@ -355,6 +373,9 @@ class TypedDriver:
             parsed = parsed._replace(path=path)
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
+            if prepared.keyword_column and (self._connection._is_strict or parsed.bindings is not None):
+                what = f"the keyword {prepared.keyword_column} beside a column or variable of that name"
+                raise unsupported(what, "put the name in quotes")
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
             if len(items) > 1 and (
@@ -394,6 +415,10 @@ class TypedDriver:
                 if isinstance(error, apsw.SQLError) and (is_doubtful or not may_be_stale):
                     raise
                 is_doubtful = True
+            except apsw.ConstraintError as error:
+                if prepared.ids and prepared.ids.sequence and is_id_too_large(error):
+                    raise exhausted(prepared.ids.sequence) from error
+                raise
             except apsw.TooBigError:
                 if not prepared.has_lists:
                     raise
@@ -530,7 +555,13 @@ class TypedDriver:
         listing = None
         try:
             if words[1:] == ["sequence"]:
-                run_sequence_definition(self, text, lambda name: table_of_ids(self.catalog(), name), separate_ids)
+                ended = run_sequence_definition(
+                    self, text, lambda name: table_of_ids(self.catalog(), name), separate_ids
+                )
+                for name in ended:
+                    self._last_values.forget_sequence(name)
+                    if words[0] == "drop" and "cascade" in Reader(text).words:
+                        drop_sequence_users(Editor(self, text), name)
             else:
                 run_definition(self, text, heeds_case=self._connection._is_strict)
             listing = known_listing(self._space)

@@ -10,9 +10,9 @@ from typing import NamedTuple
 from quorate.sql.typed import nodes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import rowid_column
-from quorate.sql.typed.schema.texts import chosen_name
+from quorate.sql.typed.schema.texts import chosen_name, shortened
 from quorate.sqlcore import folded
-from quorate.sqlvalues import sql_error
+from quorate.sqlvalues import sql_error, uncertain
 
 
 class IdUse(NamedTuple):
@@ -51,6 +51,13 @@ class LastValues:
         self._of_ids: dict[str, int] = {}
         # The sequence that was advanced last, or the empty text if that is unknown.
         self._latest = ""
+        # The sequences for which PostgreSQL may have a value that is missing here, as in `IdUse`.
+        self._unknown: set[str] = set()
+
+    def forget_sequence(self, name: str) -> None:
+        """Keep a later sequence from inheriting the value of one that was dropped or renamed."""
+        if self._of_calls.pop(name, None) is not None:
+            self._unknown.add("")
 
     def note_call(self, sequence: str, value: int, *, is_next: bool, is_of_ids: bool) -> None:
         """Note the result of `nextval` or `setval`."""
@@ -61,6 +68,7 @@ class LastValues:
 
     def forget(self, use: IdUse) -> None:
         """Begin a statement that may generate ids."""
+        self._unknown.add(use.sequence)
         self._latest = ""
         self._of_ids.pop(use.sequence, None) if use.sequence else self._of_ids.clear()
 
@@ -75,8 +83,12 @@ class LastValues:
     def get(self, sequence: str | None = None) -> int:
         """Return the last value of a sequence, by default of the latest one."""
         name = self._latest if sequence is None else sequence
+        if name not in self._of_calls:
+            name = shortened(name)
         if (value := self._of_ids.get(name, self._of_calls.get(name))) is None:
             call = "lastval()" if sequence is None else f"currval('{sequence}')"
-            raise sql_error("55000", f"{call} needs an earlier nextval, or a plain INSERT without ids; use RETURNING")
+            error = sql_error("55000", f"{call} needs an earlier nextval, or a plain INSERT without ids; use RETURNING")
+            may_exist = self._unknown if sequence is None else self._unknown & {name, ""}
+            raise uncertain(error) if may_exist else error
         self.use_counts[name] += 1
         return value

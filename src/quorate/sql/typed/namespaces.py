@@ -82,7 +82,8 @@ class Source:
         if self.relation is None:
             return []
         if name == ROW_PLACE and self.relation.is_typed and not self.relation.query:
-            return [one._replace(value=one.value._replace(name=name)) for one in self.hidden("_rowid_")]
+            free = next((one for one in sorted(ROWID_NAMES) if one not in self.relation.columns), "")
+            return [one._replace(value=one.value._replace(name=name)) for one in self.hidden(free)]
         may_be_virtual = not self.relation.is_typed and all(one.type == DYNAMIC for one in self.columns)
         if name not in ROWID_NAMES and not may_be_virtual:
             return []

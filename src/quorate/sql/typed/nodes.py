@@ -34,6 +34,7 @@ class Reference:
     column: str
     # Whether it is a word such as current_user. That is a function, unless a table from SQLite has such a column.
     is_keyword: bool = False
+    has_schema: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)

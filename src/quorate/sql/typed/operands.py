@@ -26,6 +26,7 @@ ASCII_NAMES: Final = ("c", "posix", "ucs_basic")
 EQUALITIES: Final = {"text": "binary", "bpchar": "rtrim"}
 """The collations of SQLite under which the same values of some types are equal as under their own."""
 _BPCHAR: Final = SqlType("bpchar")
+_IS_SHORT_TEXT: Final = re.compile(r"\A'[ -~]{0,63}'").fullmatch
 _IS_INTEGER: Final = re.compile(r"\A[(-]*\d+\)*").fullmatch
 
 template_of: Final = lru_cache(4096)(library.cast_template)
@@ -169,6 +170,8 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
             raise sql_error("42804", f"{what} must be of type {target}, but the expression is of type {source}")
         raise sql_error("42846", f"cannot cast type {source} to {target}")
     template = local_cast(template, source, target)
+    if target.name == "name" and source.name in (UNKNOWN.name, TEXT.name) and not _IS_SHORT_TEXT(value.sql):
+        template = "pg_catalog('stored_name', {0})"
     if value.sql == "NULL" or (template == "{0}" and _collation_of(source) == _collation_of(target)):
         return value._replace(type=target, announced=None)
     stays_ascii = value.collation == ASCII and target.name in (TEXT.name, _BPCHAR.name)

@@ -32,6 +32,7 @@ from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
+from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
@@ -131,6 +132,9 @@ class Prepared:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
         self.statement.has_effects = compiled.has_effects
+        # Those in the sources of views do not count.
+        own = (one for one in compiled.unit.keyword_columns if one in walk(parsed.tree))
+        self.keyword_column = next((one.column for one in own), "")
         self.order = compiled.order
         self.has_lists = compiled.has_lists
         self._pinned = compiled.pinned

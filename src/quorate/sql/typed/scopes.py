@@ -135,6 +135,8 @@ class Unit:
     # The keys of DISTINCT ON and those of each PARTITION BY, for each SELECT.
     partitions: dict[int, list[list[nodes.Term]]] = field(default_factory=dict)
     functions: StoredFunctions | None = None
+    # The words such as `user` that have found a column. In PostgreSQL they are always functions.
+    keyword_columns: list[nodes.Reference] = field(default_factory=list)
     facts: Facts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -324,6 +326,8 @@ class Scope:
         name = folded(reference.column)
         if reference.table:
             scope, table = self._required_table(reference.table)
+            if reference.has_schema and scope.outer and scope.outer.table(table.name):
+                _refuse_alias(table, scope)
             yield scope, table.shown(name)
             if isinstance(table, Source):
                 yield scope, table.hidden(name)
@@ -348,6 +352,8 @@ class Scope:
         """Return what a name refers to."""
         if reference.is_keyword and not any(one.own_columns(reference.column) for one in self.chain()):
             return self.value(nodes.FunctionCall(reference.column, []))
+        if reference.is_keyword:
+            self.unit.keyword_columns.append(reference)
         for owner, found in self._meanings(reference):
             if len(found) > 1:
                 raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
@@ -358,7 +364,8 @@ class Scope:
         table = f"{reference.table}." if reference.table else ""
         error = sql_error("42703", f'column {table}"{reference.column}" does not exist')
         reads_catalog = any(one.oid for scope in self.chain() for one in scope.sources)
-        raise uncertain(error) if reads_catalog else error
+        may_be_call = reference.table and reference.column in ("to_json", "to_jsonb", "row_to_json", "count", "concat")
+        raise uncertain(error) if reads_catalog or may_be_call else error
 
     def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
         """Record that a term stands for a column of this scope, or of one around it."""
@@ -383,3 +390,10 @@ class Scope:
                 term.table = column.origins[0].source.name
             outputs.append(Output(term, self.bind(term, column, self)))
         return outputs
+
+
+def _refuse_alias(table: Source | JoinAlias, scope: Scope) -> None:
+    """In PostgreSQL, `public.t.a` passes over an alias or an item of WITH that has the name `t`."""
+    item = table.item if isinstance(table, Source) else None
+    if item is None or item.alias or (not item.schema and any(table.name in one.common for one in scope.chain())):
+        raise unsupported(f'a schema before "{table.name}", which is also an alias,', "choose another alias")

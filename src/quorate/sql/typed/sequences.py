@@ -99,7 +99,7 @@ def advance(run: Run, name: str) -> int | None:
     where = f"name = ? AND (cycles OR NOT is_called OR {_HAS_ROOM})"
     rows = run(f"UPDATE {TABLE} SET last = {_NEXT}, is_called = 1 WHERE {where} RETURNING last", (name,))
     if not rows and name in all_sequences(run):
-        raise sql_error("2200H", f'nextval: reached the end of sequence "{name}"')
+        raise exhausted(name)
     return int(rows[0][0]) if rows else None
 
 
@@ -118,6 +118,11 @@ def move(run: Run, name: str, value: int, is_called: int) -> int | None:
     if not (rows := run(text, (name, value, is_called))) and name in all_sequences(run):
         raise sql_error("22003", f'setval: value {value} is out of bounds for sequence "{name}"')
     return value if rows else None
+
+
+def exhausted(name: str) -> Exception:
+    """Return the error for a sequence without a next value."""
+    return sql_error("2200H", f'nextval: reached the end of sequence "{name}"')
 
 
 def missing_sequence(name: str) -> Exception:

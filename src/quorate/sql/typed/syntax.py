@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from quorate.sql.typed.quotes import value_of
 from quorate.sqlcore import TYPED_SOURCE, folded, lex
-from quorate.sqlvalues import DYNAMIC, SqlType, needs_postgresql, sql_error
+from quorate.sqlvalues import DYNAMIC, SqlType, needs_postgresql, sql_error, uncertain
 
 T = TypeVar("T")
 
@@ -28,6 +28,10 @@ _SPELLINGS: Final = {
 }
 _TYPES: Final = {one: name for name, others in _SPELLINGS.items() for one in (name, *others.split())}
 TYPE_NAMES: Final = frozenset(_TYPES)
+_INTERNAL_TYPES: Final = re.compile(
+    r"[cotx]id|xid8|aclitem|refcursor|void|record|(?:pg|txid)?_\w+|reg(?:oper|operator|proc|procedure|type|role"
+    r"|namespace|collation|dictionary)"
+)
 REFUSED_TYPES: Final = re.compile(
     r"(?:int[48]|num|ts|tstz|date)(?:multi)?range|geometry|geography|raster|point|line|lseg|box|path|polygon"
     r"|circle|money|xml|bit|varbit|timetz|cidr|macaddr8?|ltree|vector|halfvec|sparsevec"
@@ -47,6 +51,12 @@ def literal(value: str | bytes | float | None) -> str:
 def unsupported(what: str, advice: str = "") -> sqlite3.Error:
     """Return the error for something that PostgreSQL has and Quorate lacks."""
     return sql_error("0A000", f"{what} is not supported{'; ' * bool(advice)}{advice}")
+
+
+def missing_type(name: str) -> sqlite3.Error:
+    """Return the error for an unknown type."""
+    error = sql_error("42704", f'type "{name}" does not exist')
+    return uncertain(error) if _INTERNAL_TYPES.fullmatch(name) else error
 
 
 def require_spelling(given: str, existing: str) -> None:
@@ -205,7 +215,10 @@ class Reader:
     def type(self) -> SqlType:
         """Read a type. A name that is not built in gives DYNAMIC, or an array of it."""
         self.take("pg_catalog .", '"pg_catalog" .')
+        has_schema = self.peek() == "."
         spelled = self.table_name()
+        if has_schema and spelled in _TYPES and spelled not in ("citext", "hstore"):
+            raise unsupported(f"the type public.{spelled}, which has the name of a built-in one,", "rename it")
         if REFUSED_TYPES.fullmatch(spelled):
             raise needs_postgresql(f"the type {spelled}")
         name = "text" if self.take("precision", "varying") == "varying" else _TYPES.get(spelled, DYNAMIC.name)

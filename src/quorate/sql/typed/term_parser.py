@@ -420,13 +420,14 @@ class TermParser(Reader, ABC):
         return part, self.expression()
 
     def _named(self) -> Term:
+        has_schema = self.peek() == self.peek(3) == "."
         table, name = "", self.name()
         while self.take("."):
             if self.take("*"):
                 return nodes.Star(name)
             table, name = name, self.name()
         if self.word != "(":
-            return nodes.Reference(table, name, not table and self.words[self.place - 1] in _SESSION_WORDS)
+            return nodes.Reference(table, name, not table and self.words[self.place - 1] in _SESSION_WORDS, has_schema)
         # PostgreSQL takes these two keywords as functions only in quotes or after a schema. Bare, they are SQLite's.
         is_bare = not table and self.words[self.place - 1] == name
         call = self._call(name)

@@ -18,7 +18,7 @@ from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import ASCII, ASCII_NAMES, BYTEWISE, Value, coerced, common_name, comparable, unified
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, cast_target, vector_as_array
 from quorate.sql.typed.term_lookups import with_term_index
 from quorate.sql.typed.term_parser import ONE_BYTE
@@ -174,7 +174,7 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         if (labels := scope.unit.relations.enums().get(term.name) if scope.unit.relations else None) is None:
             if scope.unit.relations and scope.unit.relations.relation(folded(term.name)):
                 raise unsupported(f'a cast to the rows of "{term.name}"', "cast each column")
-            raise sql_error("42704", f'type "{term.name}" does not exist')
+            raise missing_type(term.name)
         target, collation = TEXT.array if target.is_array else TEXT, enum_collation(labels, is_array=target.is_array)
     if target.is_array and isinstance(inner, Operation) and inner.name == "array":
         value = _array(inner.operands, scope, target)
@@ -197,6 +197,10 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         announced=term.announced or target,
         table_column=None,
     )
+    if term.announced == SqlType("name") and not scope.unit.is_stored:
+        short = coerced(result, term.announced, "explicit").sql
+        if short != result.sql:
+            result = result.renamed(short)._replace(name=name, announced=term.announced)
     return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 
 

@@ -12,6 +12,7 @@ SPELLINGS = {
     "COLUMN": ["k", '"Cost"'],
     "OTHER": ["k", '"K"', "cost", '"Cost"'],
     "NEW": ["oid", "cost"],
+    "WORD": ["precision", '"end"', "part"],
     "TABLE": ["sale", '"SALE"', "s"],
 }
 QUERIES = [
@@ -39,6 +40,12 @@ QUERIES = [
     'CREATE FUNCTION f({TABLE} int) RETURNS bigint RETURN (SELECT count({TABLE}) FROM "Sale" s); SELECT f(NULL)',
     """CREATE FUNCTION hex(int) RETURNS text RETURN 'own'; ALTER TABLE "Sale" ADD code text DEFAULT hex(1);
     SELECT code FROM "Sale" """,
+    """CREATE TABLE part ({WORD} int, n int CHECK (CASE WHEN part.n::double precision > 0 THEN true ELSE false END));
+    ALTER TABLE part DROP {WORD}; INSERT INTO part VALUES (0)""",
+    """ALTER TABLE "Sale" ALTER spare SET DEFAULT currval('turn');
+    INSERT INTO "Sale" ({COLUMN}) VALUES (nextval('turn')), (nextval('turn')) RETURNING spare""",
+    """UPDATE "Sale" SET {COLUMN} = nextval('turn'); ALTER TABLE "Sale" ADD n int DEFAULT nextval('turn');
+    SELECT n FROM "Sale" """,
     'CREATE TEMP TABLE IF NOT EXISTS "Sale" (n int); SELECT count(*) FROM "Sale"',
 ]
 # Each depends on the zone of the session, so that its source is read again.
@@ -54,6 +61,8 @@ VIEWS = [
 ]
 FUNCTIONS = [
     '(n int = 1) RETURNS bigint RETURN (SELECT sum(k + n) FROM "Sale")',
+    '(k int = 5) RETURNS bigint RETURN (SELECT sum(k) FROM "Sale")',
+    '() RETURNS jsonb RETURN (SELECT to_jsonb(s) FROM (SELECT * FROM "Sale" WHERE "Cost" = 10) s)',
     "(n int = base()) RETURNS int LANGUAGE sql AS 'SELECT n'",
     "(t tone = 'low') RETURNS text LANGUAGE sql AS 'SELECT t::text'",
     "() RETURNS bigint RETURN nextval('turn') + base()",

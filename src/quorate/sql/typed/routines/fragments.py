@@ -54,6 +54,8 @@ class Fragment:
         match self.tree:
             case nodes.Query(nodes.Select([(term, _)], None, where=None, having=None), limit=None, offset=None):
                 self.term = term
+        # PostgreSQL runs any other expression as a query, which sets ROW_COUNT.
+        self.is_simple = self.term is not None and not any(isinstance(one, nodes.Subquery) for one in walk(self.term))
         # The folded names that may be variables, each with the fields that follow it. None stands for the whole.
         self.names: dict[str, dict[str | None, None]] = {}
         self.tables: set[str] = set()

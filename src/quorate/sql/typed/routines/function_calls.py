@@ -114,6 +114,8 @@ def _result_calls(tree: object) -> Iterator[nodes.FunctionCall]:
 
 
 def _is_passed_as(given: SqlType, wanted: SqlType) -> bool:
+    if (given.name, wanted.name) == (TEXT.name, "name"):
+        return True
     return is_convertible(given.name, wanted.name) or (given.name == "oid" and wanted.name in ALIAS_TYPES)
 
 

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.calls import is_built_in
 from quorate.sql.typed.local_times import ZONE
+from quorate.sql.typed.routines.bound_meanings import bound_meanings
 from quorate.sql.typed.routines.checks import check_function, check_trigger
 from quorate.sql.typed.routines.firing import condition_of
-from quorate.sql.typed.routines.fragments import Fragment, expression
+from quorate.sql.typed.routines.fragments import expression
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
 from quorate.sql.typed.routines.trigger_definitions import remove_trigger, store_trigger
 from quorate.sql.typed.routines.variables import read_type, without_modifiers
@@ -102,7 +103,7 @@ def _read_function(editor: Editor, parser: DefinitionParser) -> FunctionDefiniti
         if parser.take("language"):
             function = replace(function, language=parser.string() if parser.is_string else parser.name())
         elif parser.take("as"):
-            function = replace(function, body=parser.string())
+            function = replace(function, body=editor.site.with_short_names(parser.string(), is_plain=False))
         elif parser.take("return"):
             start = parser.place
             parser.expression()
@@ -150,11 +151,11 @@ def create_function(editor: Editor, parser: DefinitionParser, *, replaces: bool)
 
 
 def _named_function(editor: Editor, parser: DefinitionParser) -> FunctionDefinition | None:
-    parser.take("pg_temp .")
+    is_temporary = parser.take("pg_temp .")
     editor.lock()
     name = parser.table_name()
     function = editor.catalog.routines.functions.get(folded(name))
-    if function is not None and function.name != name:
+    if function is not None and (function.name != name or (is_temporary and editor.schema_of(_view(name)) != "temp")):
         function = None
     if parser.word != "(":
         return function
@@ -182,7 +183,14 @@ def drop_functions(editor: Editor, parser: DefinitionParser) -> None:
                 if not cascades:
                     raise refuse_dependent(f"function {function.name}", f'the trigger "{trigger.name}"')
                 remove_trigger(editor, trigger)
+        for user in editor.catalog.routines.functions.values():
+            if user not in functions and _has_in_default(user, function):
+                raise unsupported(f"dropping a function in a default of {user.name}", "drop that first")
         _remove(editor, function)
+
+
+def _has_in_default(user: FunctionDefinition, function: FunctionDefinition) -> bool:
+    return any(folded(function.name) in expression(one.default).calls for one in user.arguments if one.default)
 
 
 def alter_function(editor: Editor, parser: DefinitionParser) -> None:
@@ -201,7 +209,7 @@ def _renamed(editor: Editor, function: FunctionDefinition, name: str) -> Functio
     if folded(name) in editor.catalog.routines.functions:
         raise sql_error("42723", f'function "{name}" already exists')
     for user in editor.catalog.routines.functions.values():
-        if any(folded(function.name) in expression(one.default).calls for one in user.arguments if one.default):
+        if _has_in_default(user, function):
             raise unsupported(f"renaming a function in a default of {user.name}", "drop that first")
     for trigger in editor.catalog.routines.triggers:
         if folded(function.name) in condition_of(trigger).calls:
@@ -224,17 +232,6 @@ def _broken_functions(editor: Editor) -> list[str]:
     return names
 
 
-def _visible_columns(editor: Editor) -> set[tuple[str, str, str]]:
-    """Return the function, the table and the column for each bare name after RETURN that fits one."""
-    found = set()
-    for function in editor.catalog.routines.functions.values():
-        if function.is_bound:
-            body = Fragment(function.body)
-            for table in filter(None, map(editor.catalog.relation, body.tables)):
-                found |= {(function.name, table.name, one) for one in table.columns if None in body.names.get(one, ())}
-    return found
-
-
 @contextmanager
 def keeping_bound_names(editor: Editor, words: list[str]) -> Iterator[None]:
     """Keep a definition from changing what a body after RETURN means. PostgreSQL has looked up its names once."""
@@ -242,8 +239,7 @@ def keeping_bound_names(editor: Editor, words: list[str]) -> Iterator[None]:
         yield
         return
     earlier = _broken_functions(editor)
-    functions = editor.catalog.routines.functions
-    columns = _visible_columns(editor)
+    before = bound_meanings(editor.catalog)
     yield
     while broken := [name for name in _broken_functions(editor) if name not in earlier]:
         if "drop" not in words:
@@ -251,11 +247,10 @@ def keeping_bound_names(editor: Editor, words: list[str]) -> Iterator[None]:
         if "cascade" not in words:
             raise refuse_dependent("this", f"the function {broken[0]}")
         drop_functions(editor, DefinitionParser(f"{quoted(broken[0])} CASCADE"))
-    for name, _, column in sorted(_visible_columns(editor) - columns):
-        if folded(name) in functions:  # otherwise only the function has a new name
-            raise unsupported(
-                f'a new column "{column}", whose name {name} has after RETURN,', "drop that function first"
-            )
+    for name, meanings in bound_meanings(editor.catalog).items():
+        if changed := meanings ^ before.get(name, meanings):
+            what = f'this change of "{min(changed)[0]}", which the function {name} has in a default or after RETURN,'
+            raise unsupported(what, "drop that function first")
 
 
 def comment_on_function(editor: Editor, parser: DefinitionParser) -> None:

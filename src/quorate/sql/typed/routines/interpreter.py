@@ -135,6 +135,8 @@ class Interpreter:
         if (variable := chosen_variable(fragment.term, self._variables)) is not None:
             return variable
         columns, rows, _ = self._query(fragment)
+        if not fragment.is_simple:
+            self._row_count.value = len(rows)
         if len(columns) != 1:
             raise sql_error("42601", f"an expression has returned {len(columns)} columns")
         if len(rows) > 1 and self._function.language != "sql":
@@ -225,7 +227,8 @@ class Interpreter:
             error = services.site.translated(cause)
             code = getattr(error, "sqlstate", None) or ""
             # PostgreSQL may have that function, syntax or value, so a handler must not hide that it is missing here.
-            if is_uncertain(error) and any(is_caught(code, one) for own in block.handlers for one in own.codes):
+            may_differ = is_uncertain(error) or (code == "42P01" and services.names_sequence(error))
+            if may_differ and any(is_caught(code, one) for own in block.handlers for one in own.codes):
                 raise unsupported(f"handling an error that PostgreSQL may not have ({error})") from cause
             may_be_ours = isinstance(cause, apsw.SQLError) or str(error).startswith("syntax error at")
             for handler in block.handlers:
@@ -326,7 +329,8 @@ class Interpreter:
         script = self._required(source.text, TEXT, "the text of EXECUTE")
         parameters = {f"${number}": self._value(one) for number, one in enumerate(source.parameters, 1)}
         result = FragmentResult([], [], 0)
-        for text, verb in plain_statements(script):
+        for whole, verb in plain_statements(script):
+            text = self._services.site.with_short_names(whole)
             result = self._query(Fragment(text), parameters) if verb in ROW_VERBS else self._utility(utility(text))
         return result
 

@@ -49,6 +49,12 @@ class FunctionDefinition(Part, frozen=True):
     # The time zone at that moment, as `ZONE` has it.
     zone: str = ""
 
+    @property
+    def bound_texts(self) -> list[str]:
+        """The parts whose names PostgreSQL looks up once, in the definition."""
+        defaults = [one.default for one in self.arguments if one.default]
+        return [*defaults, self.body] if self.is_bound else defaults
+
 
 class TriggerDefinition(Part, frozen=True):
     """A trigger that calls a function."""

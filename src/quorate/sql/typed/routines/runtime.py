@@ -85,6 +85,7 @@ class RoutineRuntime:
         if reader.word == "language":
             raise unsupported("DO in another language than plpgsql")
         reader.expect_end()
+        body = self._site.with_short_names(body, is_plain=False)
         with self._site._as_one(self._site.driver.level), self._services.as_statement():
             note_later_definitions(self._site.driver)
             self._current_schema()

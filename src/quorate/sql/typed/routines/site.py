@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sql.typed.connection_functions import ConnectionFunctions
+from quorate.sql.typed.connection_functions import ConnectionFunctions, table_of_ids
 from quorate.sql.typed.plain_statements import PlainStatement, plain_statements
 from quorate.sql.typed.prepared import Parsed, TypedSchema
 from quorate.sql.typed.relations import TypedColumn
@@ -17,6 +17,7 @@ from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded
 from quorate.sqlvalues import ALIAS_TYPES, TEXT, quote_ident, sql_error
@@ -37,6 +38,12 @@ class RoutineSite(Protocol):
 
     def _as_one(self, level: str = ...) -> AbstractContextManager[None]:
         """Make several statements succeed or fail together."""
+
+    def with_short_names(self, text: str, *, is_plain: bool = True) -> str:
+        """See `long_names.py`."""
+
+    def run(self, sql: str, parameters: Any = ()) -> list[Any]:
+        """Run a statement of SQLite."""
 
     def translated(self, error: Exception) -> Exception:
         """Return PostgreSQL's error for one of SQLite."""
@@ -146,6 +153,12 @@ class Services:
         columns: Any = outcome.columns
         rows = list(outcome.rows)
         return FragmentResult(columns, rows, max(outcome.changed_count, len(rows)))
+
+    def names_sequence(self, error: Exception) -> bool:
+        """Return whether a missing table is a sequence, which PostgreSQL can read like a table."""
+        name = str(error).partition('"')[2].partition('"')[0].removeprefix("main.")
+        stored = all_sequences(self.site.run) if TABLE in self.catalog().by_name else {}
+        return name in stored or table_of_ids(self.catalog(), name) is not None
 
     def run_utility(self, text: str) -> int:
         """Run any other statement, and return the number of its rows."""

@@ -11,7 +11,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.operands import EQUALITIES, Value, assigned, template_of
+from quorate.sql.typed.operands import ASCII, EQUALITIES, Value, assigned, template_of
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import typed_column
@@ -165,6 +165,8 @@ def read_type(parser: DefinitionParser, catalog: Catalog) -> ColumnDefinition:
         parser.take("pg_catalog .")
         word = parser.word
         declared = parser.with_type(ColumnDefinition(""))
+        if word == "name" and not declared.type.is_array:
+            return ColumnDefinition("", SqlType(word))
         if word in ("oid", "regconfig", *ALIAS_TYPES):  # a column would have text in their place
             kind = SqlType(word)
             return ColumnDefinition("", kind.array if declared.type.is_array else kind)
@@ -194,6 +196,8 @@ def column_for(declared: ColumnDefinition, catalog: Catalog) -> TypedColumn:
     """Return what the compiler knows about a declared type."""
     if declared.type.element.name == "regconfig":
         return TypedColumn(declared.name, TEXT.array if declared.type.is_array else TEXT)
+    if declared.type.name == "name":
+        return TypedColumn(declared.name, declared.type, collation=ASCII)
     if not declared.enum:
         return TypedColumn(declared.name, declared.type, is_varchar=without_modifiers(declared).is_varchar)
     if declared.enum == "record" or declared.enum.startswith("any") or catalog.describe(declared.enum):

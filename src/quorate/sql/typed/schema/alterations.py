@@ -35,6 +35,7 @@ from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_id
 from quorate.sql.typed.schema.texts import columns_of, mentioned, renamed
 from quorate.sql.typed.schema.views import (
     drop_users,
+    refuse_constant_class,
     refuse_dependent,
     refuse_materialized_users,
     rename_in_sources,
@@ -43,7 +44,7 @@ from quorate.sql.typed.schema.views import (
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlvalues import needs_postgresql, sql_error
+from quorate.sqlvalues import needs_postgresql, sql_error, uncertain
 
 FILLED_ROW_COUNT_MAX: Final = 1_000
 """In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""
@@ -56,6 +57,8 @@ class Alteration:
         self._editor, self._name = editor, editor.find(name, "table", "virtual").name
         # The folded names of converted columns, each with the column that has its earlier values.
         self._copies: dict[str, str] = {}
+        # Those in the default of each added column.
+        self._sequence_calls: list[set[str]] = []
 
     @property
     def _table(self) -> TableDefinition:
@@ -101,15 +104,25 @@ class Alteration:
             _, may_exist, column = parser.take("column"), parser.take("if not exists"), parser.column()
             if may_exist and self._table.column(column.name):
                 return
+            self._check_order(column)
             keys = [one for one in parser.constraints if one.kind == "primary key"]
             self._add_column(column, keys)
             parser.constraints = [one for one in parser.constraints if one not in keys]
         for constraint in parser.constraints:
             self._add_constraint(constraint)
 
+    def _check_order(self, column: ColumnDefinition) -> None:
+        """PostgreSQL fills all new columns row by row, and this fills one column after the other."""
+        words = {"nextval"} if column.identity else set(DefinitionParser(column.default).words)
+        self._sequence_calls.append(words & {"nextval", "currval", "lastval"})
+        calls = [one for one in self._sequence_calls if one]
+        if len(calls) > 1 and {"nextval"} < set().union(*calls) and self._editor.has_row(self._name, skipped=1):
+            raise unsupported("adding columns with both nextval and currval", "fill the second one with UPDATE")
+
     def _require_free(self, column: str) -> None:
-        if self._table.column(column):
-            raise sql_error("42701", f'column "{column}" of relation "{self._name}" already exists')
+        if found := self._table.column(column):
+            error = sql_error("42701", f'column "{column}" of relation "{self._name}" already exists')
+            raise error if found.name == column else uncertain(error)
 
     def _add_column(self, column: ColumnDefinition, keys: list[ConstraintDefinition]) -> None:
         self._require_free(column.name)
@@ -374,6 +387,7 @@ class Alteration:
             self.relabel(old, name=new)
             return
         if what == "to":
+            refuse_constant_class(editor, old)
             self._avoid_other_sequence(new)
         users = users_of(editor, self._name)
         if (table := editor.find(self._name, "table", "virtual")).kind == "table":

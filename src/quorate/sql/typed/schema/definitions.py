@@ -21,6 +21,8 @@ from quorate.sql.typed.schema.materialized_views import (
 )
 from quorate.sql.typed.schema.namesakes import refuse_namesakes
 from quorate.sql.typed.schema.resolution import column_in, with_column
+from quorate.sql.typed.schema.sequence_owners import nextval_places, sequence_users, views_with_sequences
+from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
 from quorate.sql.typed.syntax import unsupported
@@ -175,6 +177,22 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         for name in names:
             _drop_one(editor, kind, name, cascades=cascades)
+
+
+def drop_sequence_users(editor: Editor, sequence: str) -> None:
+    """Finish DROP SEQUENCE with CASCADE."""
+    for table, column in sequence_users(editor.catalog, sequence):
+        if column.identity not in ("", "serial"):
+            raise sql_error("2BP01", f'cannot drop sequence {sequence} because the column "{column.name}" requires it')
+        if nextval_places(column.default, sequence, is_bound=True):
+            editor.lock(table.name)
+            Alteration(editor, table.name).set_default(replace(column, identity=""), "")
+    entries = views_with_sequences(editor.catalog)
+    names = [one.name for one in entries if nextval_places(read_view(one.sql).query, sequence, is_bound=True)]
+    views.drop_views(editor, names, cascades=True)
+    for function in editor.catalog.routines.functions.values():
+        if any(nextval_places(one, sequence, is_bound=True) for one in function.bound_texts):
+            raise unsupported(f"dropping a sequence that the function {function.name} uses", "drop that first")
 
 
 def _existing(editor: Editor, kind: str, names: list[str], table: str) -> set[str]:

@@ -33,7 +33,7 @@ from quorate.sqlcore import (
     messages,
     quoted,
 )
-from quorate.sqlvalues import UNSTORABLE, sql_error
+from quorate.sqlvalues import UNSTORABLE, sql_error, uncertain
 
 T = TypeVar("T")
 
@@ -70,6 +70,10 @@ class DefinitionSite(Protocol):
 
     def run(self, sql: str, parameters: Any = ()) -> list[Any]:
         """Run a statement of SQLite, with the locks that the driver finds for it."""
+        ...
+
+    def with_short_names(self, text: str, *, is_plain: bool = True) -> str:
+        """See `long_names.py`."""
         ...
 
     def routines(self) -> Any:
@@ -230,10 +234,12 @@ class Editor:
             if table.materialized_query:
                 raise sql_error("42809", f'"{table.name}" is not a table, but a materialized view')
 
-    def require_free(self, name: str) -> None:
+    def require_free(self, name: str, *, is_temporary: bool = False) -> None:
         """Raise an error if a table, view or index has a name."""
-        if folded(name) in self.catalog.by_name:
-            raise sql_error("42P07", f'relation "{name}" already exists')
+        if entry := self.catalog.by_name.get(folded(name)):
+            error = sql_error("42P07", f'relation "{name}" already exists')
+            is_same = entry.name == name and is_temporary == (folded(name) in self.catalog.temporary_names)
+            raise error if is_same else uncertain(error)
 
     # -- the format --------
 

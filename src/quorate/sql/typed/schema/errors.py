@@ -37,6 +37,11 @@ def translated(error: E, catalog: Catalog) -> E | Exception:
     return with_code(named or error_for(str(error), catalog), code)
 
 
+def is_id_too_large(error: apsw.ConstraintError) -> bool:
+    """Return whether a typed INSERT has run out of ids. All its other integers have passed a cast."""
+    return str(error).endswith((f"{FITS}int2", f"{FITS}int4"))
+
+
 def _broken_reference(keys: list[ForeignKey], catalog: Catalog) -> sqlite3.Error | None:
     found = [
         (table.name, one)

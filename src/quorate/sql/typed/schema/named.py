@@ -50,6 +50,7 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
     if kind == "type":
         if not parser.take("as enum"):
             raise needs_postgresql("a type that is not an enum, such as a range or composite type,")
+        _require_own_name(name)
         values = [] if parser.take("( )") else parser.enclosed(parser.string)
     elif kind == "collation":
         collation_named(locale := _locale(parser))
@@ -64,6 +65,12 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
     editor.lock()
     if not (may_exist and name in editor.catalog.named(kind)):
         _store(editor, kind, NamedDefinition(name, tuple(values)))
+
+
+def _require_own_name(name: str) -> None:
+    """In PostgreSQL too, its own types hide an enum. These names are free there."""
+    if name in ("blob", "clob", "datetime", "double", "nvarchar"):
+        raise unsupported(f"a second type with the name {name}, which is built in,", "choose another name")
 
 
 def _locale(parser: DefinitionParser) -> str:
@@ -100,6 +107,8 @@ def drop_named(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
         if not cascades:
             raise refuse_dependent(f'the type "{name}"', f"the function {function}")
         drop_functions(editor, DefinitionParser(f"{quoted(function)} CASCADE"))
+    if kind == "type" and cascades:
+        drop_views(editor, [one.name for one in _casting_to(editor, name) if one.kind == "view"], cascades=True)
     _remove(editor, kind, name)
     for table, column in _columns(editor, kind, name):
         if not cascades:
@@ -126,6 +135,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         if function := _function_with_type(editor, name):
             raise unsupported(f"renaming a type that the function {function} takes or returns", "drop that first")
         name = parser.name()
+        _require_own_name(name)
     elif action == "rename value":
         place, _ = read_place(), parser.expect("to")
         _require_unused(editor, name, labels[place])
@@ -148,7 +158,8 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
             recompile(editor, [entry])
         except sqlite3.NotSupportedError:
             # A view whose * has other columns now cannot be compiled again. Its casts refuse the new labels.
-            if "*" not in DefinitionParser(read_view(entry.sql).query).words:
+            words = DefinitionParser(read_view(entry.sql).query).words
+            if "*" not in words or "enum_range" in words:
                 raise
 
 

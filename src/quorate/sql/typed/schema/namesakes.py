@@ -3,9 +3,12 @@
 Without IF EXISTS, IF NOT EXISTS or OR REPLACE, one of the two systems reports an error by itself.
 """
 
-from quorate.sql.typed.schema.editor import Editor
+from quorate.sql.typed.long_names import is_defined
+from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.texts import shortened
+from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import Reader, require_spelling, unsupported
+from quorate.sql.typed.system.layouts import system_tables
 from quorate.sqlcore import folded
 
 
@@ -15,10 +18,14 @@ def refuse_namesakes(editor: Editor, text: str, *, heeds_case: bool) -> None:
     if "exists" in reader.words or reader.has("create or replace"):
         _check_lengths(editor, Reader(text))
     verb = reader.take("create or replace", "create", "drop", "alter")
+    if verb in ("drop", "alter") and "." in reader.words:
+        _check_temporary(editor, Reader(text))
     is_temporary = reader.take("temp", "temporary", "local temporary", "global temporary")
     kind = reader.take("table", "unlogged table", "view", "materialized view", "index", "unique index")
     reader.take("concurrently")
     is_conditional = reader.take("if exists", "if not exists") or verb == "create or replace"
+    if heeds_case and kind and verb.startswith("create") and _hides_catalog(reader):
+        raise unsupported("the name of a table of pg_catalog", "choose another name")
     if not (verb and kind) or not (is_conditional or "exists" in reader.words):
         return
     reader.take("only")
@@ -34,6 +41,11 @@ def refuse_namesakes(editor: Editor, text: str, *, heeds_case: bool) -> None:
             _check_columns(editor, name, reader)
 
 
+def _hides_catalog(reader: Reader) -> bool:
+    name = (reader.peek(2) if reader.peek() == "." else reader.word).strip('"')
+    return name.startswith("pg_") and name in system_tables()
+
+
 def _check_lengths(editor: Editor, reader: Reader) -> None:
     """An imported schema has the names as PostgreSQL has shortened them, while migrations spell them in full."""
     while reader.word:
@@ -42,24 +54,45 @@ def _check_lengths(editor: Editor, reader: Reader) -> None:
             continue
         name = reader.name()
         short = shortened(name)
-        if short != name and _is_defined(editor, short) and not _is_defined(editor, name):
+        if short != name and is_defined(editor.catalog, short) and not is_defined(editor.catalog, name):
             raise unsupported(f'the name "{name}" for an object with its first 63 bytes', f'write "{short}"')
 
 
-def _is_defined(editor: Editor, name: str) -> bool:
-    catalog = editor.catalog
-    names = {*catalog.by_name, *catalog.enums(), *catalog.routines.functions}
-    names.update(one.name for one in catalog.routines.triggers)
-    for table in filter(None, map(catalog.describe, catalog.names())):
-        names.update(one.name for one in table.columns)
-        names.update(one.name for one in table.constraints)
-    return folded(name) in map(folded, names)
+def _check_temporary(editor: Editor, reader: Reader) -> None:
+    while reader.word:
+        if not reader.take("public .", '"public" .'):
+            reader.next()
+        elif reader.is_name and folded(name := reader.name()) in editor.catalog.temporary_names:
+            raise unsupported(f'the name public.{name} beside a temporary "{name}"', "drop the temporary one first")
+
+
+def is_skipped(site: DefinitionSite, text: str) -> bool:
+    """Return whether CREATE IF NOT EXISTS finds its name among relations that are stored apart from its own kind."""
+    reader = Reader(text)
+    kind = reader.take("create") and reader.take("table", "sequence", "index", "unique index", "materialized view")
+    reader.take("concurrently")
+    if not (kind and reader.take("if not exists")):
+        return False
+    name = reader.table_name()
+    catalog = site.catalog()
+    if entry := catalog.by_name.get(folded(name)):
+        return kind == "sequence" and entry.name == name and folded(name) not in catalog.temporary_names
+    if any(one.kind in ("primary key", "unique") for _, one in catalog.constraints_named(name)):
+        return True
+    return kind != "sequence" and TABLE in catalog.by_name and name in all_sequences(site.run)
 
 
 def _check_columns(editor: Editor, name: str, reader: Reader) -> None:
     table = editor.catalog.describe(name)
     while table and reader.word:
-        if not reader.take("add column if not exists", "add if not exists", "drop column if exists", "drop if exists"):
+        if reader.take("drop constraint if exists"):
+            given = reader.name()
+            require_spelling(
+                given, next((one.name for one in table.constraints if folded(one.name) == folded(given)), given)
+            )
+        elif not reader.take(
+            "add column if not exists", "add if not exists", "drop column if exists", "drop if exists"
+        ):
             reader.next()
         elif column := table.column(given := reader.name()):
             require_spelling(given, column.name)

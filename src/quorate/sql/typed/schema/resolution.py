@@ -13,7 +13,7 @@ from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.later_forms import TYPES_OF_FORMAT_3
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import chosen_name, mentioned
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.terms import known_collation
 from quorate.sqlcore import Tokens, folded, messages, quoted
 from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
@@ -63,7 +63,7 @@ def with_resolved_type(editor: Editor, column: ColumnDefinition) -> ColumnDefini
         editor.require_format_3(f"the type {kind.element}")
     if column.enum:
         if (labels := editor.catalog.enums().get(column.enum)) is None:
-            raise sql_error("42704", f'type "{column.enum}" does not exist')
+            raise missing_type(column.enum)
         column = replace(column, type=TEXT.array if kind.is_array else TEXT, labels=labels)
     elif kind.name == "text" and not column.collation:
         column = replace(column, collation=editor.site.collation)

@@ -18,7 +18,7 @@ from quorate.sql.typed.schema.identities import alter_ids, ids_name, rowid_colum
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, with_note, with_words_replaced
+from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, shortened, with_note, with_words_replaced
 from quorate.sql.typed.schema.views import recompile
 from quorate.sql.typed.sequences import (
     DEFINITION,
@@ -34,6 +34,7 @@ from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import sql_error
 
 _KIND: Final = "sequence_owner"
+_CALLS: Final = tuple(f"{name} ({rest}" for name in ("nextval", "currval") for rest in (" cast (", " (", ""))
 _DROPPED: Final = ()
 
 
@@ -105,8 +106,12 @@ class _StoredSequences:
 
 def run_sequence_definition(
     site: DefinitionSite, text: str, table_of: Callable[[str], str | None], separate_ids: Callable[[Editor, str], None]
-) -> None:
-    """Like `define_sequence`, and keep owners and defaults current. For `separate_ids`, see `tables.py`."""
+) -> list[str]:
+    """Like `define_sequence`, and keep owners and defaults current. Return the names that no longer exist.
+
+    For `separate_ids`, see `tables.py`.
+    """
+    ended = []
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
     for change in define_sequence(_StoredSequences(Editor(site, text)), text, table_of, dropped):
         editor = Editor(site, text)
@@ -121,10 +126,12 @@ def run_sequence_definition(
         _set_cache_count(editor, change.name, cache_count)
         if change.old_name != change.name:
             _set_cache_count(editor, change.old_name, 1)
+            if change.old_name:
+                ended.append(change.old_name)
         before = _owners(editor.catalog)
         owner = before.get(change.old_name) or None
         if change.old_name and change.name not in ("", change.old_name):
-            _rename_in_defaults(editor, change.old_name, change.name)
+            _rename_in_defaults(editor, change.old_name, change.name, is_bound=True)
             _rename_in_queries(editor, change.old_name, change.name)
         if change.owned_by is not None:
             owner = _new_owner(editor, change.name, change.owned_by)
@@ -132,6 +139,7 @@ def run_sequence_definition(
             _set_owner(editor, change.old_name, None)
         if change.name and owner != before.get(change.name):
             _set_owner(editor, change.name, owner)
+    return ended
 
 
 def _needs_sequence(editor: Editor, change: IdsChange) -> bool:
@@ -183,43 +191,53 @@ def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[s
 
 def sequence_users(catalog: Catalog, sequence: str) -> list[tuple[TableDefinition, ColumnDefinition]]:
     """Return the columns whose defaults take values from a sequence."""
-    tables = filter(None, (catalog.describe(one.name) for one in catalog.mentioning("nextval", "table")))
+    entries = dict.fromkeys(catalog.mentioning("nextval", "table") + catalog.mentioning("currval", "table"))
+    tables = filter(None, (catalog.describe(one.name) for one in entries))
     return [(table, column) for table in tables for column in table.columns if nextval_places(column.default, sequence)]
 
 
-def nextval_places(default: str, sequence: str) -> list[int]:
-    """Return where a default has the name of a sequence as the argument of `nextval`."""
+def views_with_sequences(catalog: Catalog) -> list[SchemaEntry]:
+    """Return the views that may use a sequence."""
+    return list(dict.fromkeys(catalog.mentioning("pg_nextval", "view") + catalog.mentioning("pg_currval", "view")))
+
+
+def nextval_places(default: str, sequence: str, *, is_bound: bool = False) -> list[int]:
+    """Return where a default has the name of a sequence as the argument of `nextval` or `currval`.
+
+    A name that is cast to text is not bound: PostgreSQL looks it up in each call.
+    """
     reader = Reader(default)
     places = []
     while reader.word:
-        if not reader.take("nextval ( cast (", "nextval ( (", "nextval ("):
+        if not reader.take(*_CALLS):
             reader.next()
-        elif reader.is_string and Reader(reader.string()).table_name() == sequence:
-            places.append(reader.place - 1)
+        elif reader.is_string and sequence in (name := Reader(reader.string()).table_name(), shortened(name)):
+            is_text = reader.has(":: text") or reader.has("as text")
+            if not (is_bound and is_text):
+                places.append(reader.place - 1)
     return places
 
 
-def _rename_in_defaults(editor: Editor, old: str, new: str) -> None:
+def _rename_in_defaults(editor: Editor, old: str, new: str, *, is_bound: bool = False) -> None:
     """Without this, a column would take its values from the next sequence that gets the old name."""
     editor.lock()
     for user, column in sequence_users(editor.catalog, old):
         editor.lock(user.name)
         table = editor.find(user.name)
-        default = with_words_replaced(column.default, nextval_places(column.default, old), literal(quoted(new)))
+        default = with_words_replaced(
+            column.default, nextval_places(column.default, old, is_bound=is_bound), literal(quoted(new))
+        )
         editor.rewrite_table(with_column(table, with_compiled_values(editor, table, replace(column, default=default))))
 
 
 def _rename_in_queries(editor: Editor, old: str, new: str) -> None:
     """Do the same for views, and for the parts of functions that PostgreSQL reads when they are defined."""
     for function in editor.catalog.routines.functions.values():
-        texts = [one.default for one in function.arguments]
-        if function.is_bound:
-            texts.append(function.body)
-        if any(nextval_places(one, old) for one in texts):
+        if any(nextval_places(one, old) for one in function.bound_texts):
             raise unsupported(f"renaming a sequence that the function {function.name} uses", "drop that first")
-    for entry in editor.catalog.mentioning("pg_nextval", "view"):
+    for entry in views_with_sequences(editor.catalog):
         view = read_view(entry.sql)
-        if places := nextval_places(view.query, old):
+        if places := nextval_places(view.query, old, is_bound=True):
             changed = replace(view, query=with_words_replaced(view.query, places, literal(quoted(new))))
             recompile(editor, [entry._replace(sql=with_note(entry.sql, entry.name, changed))])
 

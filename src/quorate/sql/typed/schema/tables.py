@@ -56,7 +56,7 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
         else:
             editor.lock()
     if not (may_exist and folded(name) in editor.catalog.by_name):
-        editor.require_free(name)
+        editor.require_free(name, is_temporary=is_temporary)
         table = TableDefinition(name, columns=tuple(columns), stored=", ".join(options))
         if query:
             table = replace(table, columns=columns_for(editor, query, table.columns))

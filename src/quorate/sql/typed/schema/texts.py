@@ -22,6 +22,13 @@ QUERY_PREFIX: Final = f"{INTERNAL}query_"
 """Before the name of a materialized view: that of the view with its query."""
 _NOTE: Final = re.compile(r"\A\s*/\*pg (\{.*?\})\*/")
 _NAME_BYTES_MAX: Final = 63
+# A table may have columns with the names of these words.
+_KEYWORDS: Final = (
+    *("at time zone", "with time zone", "without time zone", "similar to", "is unknown", "is not unknown"),
+    *("is", "in", "distinct", "collate", "array [", "trim ( both", "trim ( leading", "trim ( trailing"),
+    *("case", "when", "then", "else", "end", "and", "or", "not", "null", "true", "false", "from", "for", "as"),
+)
+_OPERATORS: Final = ("between", "like", "ilike", "escape")
 
 
 def noted(name: str, part: Part) -> str:
@@ -55,18 +62,33 @@ def _names(reader: Reader) -> Iterator[tuple[int, str]]:
             reader.json_test()
             continue
         place, words = reader.place, reader.words
+        if words[place - 1] != "." and (reader.word != "end" or "case" in words) and reader.take(*_KEYWORDS):
+            continue
         if not reader.is_name:
             reader.next()
             continue
         name = folded(reader.name())
         is_other = words[place - 1] in ("::", "as", "collate") or words[place - 2 : place] == ["extract", "("]
+        is_other |= _is_syntax(words[place - 1], words[place], reader.word)
         if words[place - 1] == "into" or not (is_other or reader.word == "(" or reader.is_string):
             yield place, name
 
 
-def mentioned(*texts: str) -> set[str]:
+def _is_syntax(before: str, word: str, after: str) -> bool:
+    """Return whether a word that may be a column elsewhere is a part of a type or an operator here."""
+    if word in ("year", "month", "day", "hour", "minute", "second"):
+        return before.startswith("'")
+    if word in _OPERATORS:
+        return (
+            (after[:1].isalnum() or after.startswith('"')) and after not in (*_KEYWORDS, *_OPERATORS) and before != "."
+        )
+    return (before, word) in (("double", "precision"), ("character", "varying"))
+
+
+def mentioned(*texts: str, with_qualifiers: bool = False) -> set[str]:
     """Return the folded names in some source texts, except those of functions and types."""
-    return {name for text in texts if text for _, name in _names(Reader(text))}
+    readers = map(Reader, filter(None, texts))
+    return {name for one in readers for place, name in _names(one) if with_qualifiers or one.words[place + 1] != "."}
 
 
 def renamed(text: str, names: Mapping[str, str], only: Container[int] | None = None) -> str:
@@ -128,7 +150,7 @@ def with_renamed_columns(index: IndexDefinition, names: Mapping[str, str]) -> In
 
 
 def shortened(name: str) -> str:
-    """Return what PostgreSQL keeps of a name. We keep all of it."""
+    """Return what PostgreSQL keeps of a name. See `long_names.py`."""
     return name.encode()[:_NAME_BYTES_MAX].decode(errors="ignore")
 
 

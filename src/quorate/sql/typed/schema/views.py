@@ -19,6 +19,7 @@ from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sql.typed.routines.bound_meanings import constant_classes
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.routines.variables import as_announced
@@ -156,12 +157,15 @@ def create_view(editor: Editor, parser: DefinitionParser, *, replaces: bool, is_
                 "42P16", f'the columns of the view "{name}" cannot be dropped, renamed or given other types'
             )
         editor.rewrite(old.name, _with_comments(f"CREATE VIEW {text}", old))
-        if old.is_typed and any(one.type != new.type for one, new in zip(old.columns, after, strict=False)):
+        if old.is_typed and any(
+            (one.type, one.is_bytewise) != (new.type, new.is_bytewise)
+            for one, new in zip(old.columns, after, strict=False)
+        ):
             recompile_users(editor, old.name)
         follow_whole_rows(editor, old.name)
         refuse_unpopulated_in_triggers(editor)
     else:
-        editor.require_free(name)
+        editor.require_free(name, is_temporary=is_temporary)
         editor.run(f"CREATE {'TEMP ' * is_temporary}VIEW {text}")
     editor.query(f"SELECT * FROM {quoted(name)} LIMIT 0")
 
@@ -326,6 +330,18 @@ def refuse_materialized_users(editor: Editor, table: str, column: str = "") -> N
             refuse_materialized_users(editor, entry.name)
 
 
+def refuse_constant_class(editor: Editor, table: str) -> None:
+    """Raise an error if a view has the name of a table as a regclass, which would not follow a rename."""
+    for entry in editor.catalog.mentioning("regclass", "view"):
+        is_note = entry.name.removeprefix(QUERY_PREFIX).startswith(INTERNAL)
+        if (
+            not is_note
+            and (view := read_view(entry.sql)).is_typed
+            and folded(table) in constant_classes(Fragment(view.query))
+        ):
+            raise unsupported(f"renaming a table that {_described(entry)} has as a regclass", "drop that view first")
+
+
 def follow_whole_rows(editor: Editor, name: str) -> None:
     """Give the views and triggers that use whole rows the current columns of a table or view."""
     if users := editor.catalog.mentioning("pg_record", "view", "trigger"):
@@ -389,7 +405,7 @@ def rename_in_sources(editor: Editor, users: list[SchemaEntry], table: TableDefi
     names = {(one.kind, one.name) for one in users}
     for entry in [one for one in editor.catalog.entries if (one.kind, one.name) in names]:
         user = read_view(entry.sql)
-        if not user.is_typed or (entry in users and folded(new) not in mentioned(user.query)):
+        if not user.is_typed or (entry in users and folded(new) not in mentioned(user.query, with_qualifiers=True)):
             continue
         sources = chain(_renamed_sources(user.query, old, new), _with_old_columns(editor, entry, table))
         changed = _closest(editor, entry, (replace(user, query=one) for one in sources))

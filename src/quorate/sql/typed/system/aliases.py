@@ -6,6 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorate.sql.typed.long_names import is_defined
+from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, TEMPORARY
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
@@ -32,15 +34,24 @@ def is_hidden(snapshot: CatalogSnapshot, kind: str, oid: int) -> bool:
     return snapshot.row(table, "oid", oid).get(column) == NAMESPACES[PUBLIC]
 
 
-def _name_parts(text: str) -> list[str]:
+@catalog_function("stored_name")
+def _stored_name(snapshot: CatalogSnapshot, name: str) -> str:
+    """See `long_names.py`."""
+    short = shortened(name)
+    if short == name or name in snapshot.objects.by_name or is_defined(snapshot.objects.catalog, name):
+        return name
+    return short
+
+
+def _name_parts(snapshot: CatalogSnapshot, text: str) -> list[str]:
     """Unlike in a statement, a part without quotes may have any character but a dot or a space."""
     if not re.fullmatch(rf"{_PART}(?:\.{_PART})*+", text):
         raise sql_error("42602", f'invalid name syntax: "{text:.200}"')
-    return [in_quotes.replace('""', '"') or folded(bare) for in_quotes, bare in re.findall(_PART, text)]
+    return [_stored_name(snapshot, inner.replace('""', '"') or folded(bare)) for inner, bare in re.findall(_PART, text)]
 
 
 def _relation_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
-    *qualifiers, name = _name_parts(text)
+    *qualifiers, name = _name_parts(snapshot, text)
     schemas = [TEMPORARY if one == "pg_temp" else one for one in qualifiers[-1:]] or _SEARCHED
     return next((one.oid for one in snapshot.objects.by_name.get(name, ()) if one.schema in schemas), None)
 
@@ -61,7 +72,7 @@ def _type_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
     ):
         name = reader.type().element.name.replace("text", "varchar")
     else:
-        name = reader.name()
+        name = _stored_name(snapshot, reader.name())
     row = snapshot.row("pg_type", "typname", name)
     return row.get("oid" if {"[", "array"}.isdisjoint(reader.words) else "typarray")
 
@@ -85,7 +96,7 @@ def _format_type(snapshot: CatalogSnapshot, oid: int, modifier: int | None = Non
 
 
 def _oid_in(table: str, column: str, snapshot: CatalogSnapshot, text: str) -> int | None:
-    rows = snapshot.rows(table, column, _name_parts(text)[-1])
+    rows = snapshot.rows(table, column, _name_parts(snapshot, text)[-1])
     return rows[0]["oid"] if len(rows) == 1 else None
 
 
@@ -97,7 +108,7 @@ def _name_in(table: str, column: str, snapshot: CatalogSnapshot, oid: int) -> st
 def _signature_oid(snapshot: CatalogSnapshot, text: str) -> int | None:
     name, _, arguments = text.strip().removesuffix(")").partition("(")
     types = dumped([_type_oid(snapshot, one) for one in arguments.split(",") if one.strip()])
-    rows = snapshot.rows("pg_proc", "proname", _name_parts(name)[-1])
+    rows = snapshot.rows("pg_proc", "proname", _name_parts(snapshot, name)[-1])
     return next((row["oid"] for row in rows if row["proargtypes"] == types), None)
 
 

@@ -152,6 +152,7 @@ def start_copy(connection: Database, text: str) -> CopyIn | CopyOut:
     if len(statements) != 1:
         raise sql_error("42601", "COPY must be the only statement")
     refuse_if_aborted(connection, statements[0])
-    statement = parse_copy(statements[0].text)
+    with connection._using():
+        statement = parse_copy(connection._typed.with_short_names(statements[0].text))
     kind = CopyIn if statement.is_input else CopyOut
     return kind(connection, statement, statement.query or _query_of_table(connection, statement))

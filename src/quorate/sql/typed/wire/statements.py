@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from quorate.sql.concurrent.results import PART_COUNT
 from quorate.sql.databases.connection import Database
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
+from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema, parse
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.type_oids import PG_TYPES, enum_types, type_with_oid
@@ -105,6 +105,8 @@ def describe(connection: Database, parsed: Parsed, oids: tuple[int, ...] = ()) -
         )
 
     with connection._using():
+        if (text := connection._typed.with_short_names(parsed.text)) != parsed.text:
+            parsed = parse(text)
         shape: StatementShape = connection._typed.with_schema(lambda schema: schema.kept(parsed.text, oids, shape_in))
     return shape
 
