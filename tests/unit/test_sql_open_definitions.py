@@ -5,6 +5,9 @@ import pytest
 from quorate.kernel import marks
 from quorate.sql import DataError, Deadlock, LockTimeout
 from quorate.sql.concurrent import branches
+from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.typed.schema import definitions
+from tests.sim.sql.test_planted_bugs import plant
 from tests.unit.test_sql_branches import assert_no_page_is_missing_or_left
 from tests.unit.test_sql_bystanders import ADD, queued, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_large_writes import _smaller_limits  # noqa: F401  (a fixture)
@@ -130,6 +133,19 @@ def test_a_definition_without_an_effect_leaves_a_transaction_that_locks_rows(typ
     with pytest.raises(LockTimeout):
         impatient.execute(ADD)
     assert one.execute("COMMIT; SELECT sum(n) FROM shops, sales").fetchone() == (9,)
+
+
+BUGS = {
+    "SAVEPOINT s; TRUNCATE sales; ROLLBACK TO s": (RowTransaction.roll_back_to, "self._resume_log()", "return"),
+    "DROP TABLE IF EXISTS new": (definitions._drop, "not _existing(editor, kind, names, table)", "False"),
+}
+
+
+@pytest.mark.parametrize("text", BUGS)
+def test_a_planted_bug_leaves_a_migration_instead(typed, monkeypatch, text):
+    plant(monkeypatch, *BUGS[text])
+    with pytest.raises(LockTimeout):
+        test_a_definition_without_an_effect_leaves_a_transaction_that_locks_rows(typed, text)
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])

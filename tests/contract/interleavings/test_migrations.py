@@ -6,7 +6,6 @@ from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.write_scopes import ScopedWrite
 from quorate.sql.port.protocol import Conversation
-from quorate.sql.typed.schema import definitions
 from quorate.sql.typed.sequences import key_of_sequence
 from tests.contract.interleavings.migrations import MigrationComparison, generate
 from tests.contract.interleavings.test_through_port import Port, play_all
@@ -43,8 +42,6 @@ def test_random_migrations_differ_only_as_documented(postgres, monkeypatch, firs
 BUGS = {
     "a definition locks all sequences": (key_of_sequence, "key_of_named_row(TABLE, name)", "TABLE", 42),
     "a large commit waits": (RowTransaction._maybe_lock_branch, "if is_for_commit and", "if False and", 242),
-    "a failed definition stays a migration": (RowTransaction.roll_back_to, "self.branch is not None or", "", 908),
-    "DROP IF EXISTS begins a migration": (definitions._drop, "not _existing(editor, kind, names, table)", "False", 852),
     "NOWAIT waits": (ScopedWrite._scope_on, "branch.locks_sources_of(text, parameters)", "True", 48),
     "a missing table is read": (Workspace.need, "self.lacks(tables)", "False", 8730),
     "Parse promises columns": (Conversation._on_bind, "if follows_parse", "if False", 36),
