@@ -29,8 +29,9 @@ from quorate.sql.concurrent.branch_rows import BranchRows
 from quorate.sql.concurrent.following import MissingLogError, commits_between, keys_of_longer_logs
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.orphans import Orphans
+from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.plans import Planner
-from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.row_keys import KEY_SHARERS, RowKeys
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.staging import MergedCommit, StagedPages
@@ -334,6 +335,8 @@ class Branch:
                 break
         for table in self.indexed:
             self._locks.lock_yielding(table)
+        if space.branch is not None and space.has_definitions:
+            self._outwait_key_locks()
         if messages.MERGE not in self._locks.held:
             answer = self._locks.ask(messages.LockRequest(keys={messages.MERGE: messages.WRITE}))
             if answer.sequence > self.applied:  # a large log is replayed before other commits have to wait
@@ -347,6 +350,34 @@ class Branch:
         else:
             self._late.absorb(late)
         return partial(MergedCommit, self._staged, head, self._late, self._changed_tables())
+
+    def _outwait_key_locks(self) -> None:
+        """Wait for the row locks that the new schema would make ineffective; see `has_other_keys`.
+
+        Once the last foreign key is gone, a delete does not look for the key of an earlier FOR KEY SHARE. Waiting for
+        REFERENCES would be a deadlock with the writers that wait for this branch, so these locks have their own group.
+        That is usually free, and taking it is then cheaper than comparing the foreign keys.
+        """
+        locks = self._locks
+        groups = (table + KEY_SHARERS for table in self._parents())
+        keys = {group: messages.WRITE for group in groups if locks.held.get(group) != messages.WRITE}
+        trail_count = len(locks.trail)
+        parts = filter(None, in_parts(keys))
+        if any(locks.ask(messages.LockRequest(keys=one, patience=messages.Patience.NOWAIT)).busy for one in parts):
+            locks.release(trail_count)
+            for group in keys:
+                if self.has_other_keys(messages.table_of(group)):
+                    locks.lock_yielding(group)
+
+    def _parents(self) -> list[str]:
+        """Return the tables that may have lost a foreign key to them."""
+        names: list[str] = []
+        current = self._space.schema.entries
+        for name in map(folded, self.owned):
+            if (entry := self.schema.entries.get(name)) is not None and entry != current.get(name):
+                tokens = Tokens(entry.sql)
+                names += [tokens.name(at + 1) for at, word in enumerate(tokens.words) if word == "references"]
+        return sorted(set(filter(None, map(self.schema.stored_table, names))))
 
     def check_invariants(self) -> None:
         """Assert that an open branch agrees with its workspace and its locks."""

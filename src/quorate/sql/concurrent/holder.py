@@ -164,7 +164,8 @@ class LockHolder(Attendee):
                 return
             self.release(trail_count)
             if self._clock.now() >= deadline_ns:
-                raise lock_timeout(f"waited {self._session.timeout_s:g} s (timeout) for the writers of {table}")
+                name = messages.table_of(table)
+                raise lock_timeout(f"waited {self._session.timeout_s:g} s (timeout) for the writers of {name}")
             self._session.runner.run(asyncio.sleep(wait_s))
             wait_s *= _WAIT_GROWTH
 

@@ -35,6 +35,8 @@ from quorate.sqlcore import (
 )
 
 _PLAIN_LENGTH_MAX: Final = 40
+KEY_SHARERS: Final = messages.REMOVALS + messages.REFERENCES
+"""After the name of a table: a group without keys, which FOR KEY SHARE shares. See `Branch._outwait_key_locks`."""
 
 
 class UniqueIndex(NamedTuple):

@@ -17,7 +17,7 @@ from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
 from quorate.sql.concurrent.plans import Plan
-from quorate.sql.concurrent.row_keys import add_referenced, key_of_row
+from quorate.sql.concurrent.row_keys import KEY_SHARERS, add_referenced, key_of_row
 from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
 from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, collected, joined
 from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
@@ -280,6 +280,8 @@ class StatementRun:
         entry = RowChange(table.name, 0 if table.primary_key else identity[0], values, 0, None, is_lock=True)
         keys = {table.name: messages.SHARE}
         referenced = list(removed_parents(table, entry)) if reference_mode else []
+        if referenced and not row_mode:
+            keys[table.name + KEY_SHARERS] = messages.SHARE
         if row_mode or not referenced:
             keys[key_of_row(table, entry.old_rowid, values)] = row_mode or messages.SHARE
         add_referenced(keys, referenced, reference_mode)
