@@ -4,6 +4,7 @@ import sqlite3
 
 import pytest
 
+from quorate.kernel import marks
 from quorate.sql import IntegrityError, LockTimeout
 from quorate.sql.concurrent import transaction
 from tests.unit.test_sql_bystanders import ADD, TRIGGER, typed  # noqa: F401  (a fixture)
@@ -77,10 +78,11 @@ def test_a_deferred_parent_that_another_transaction_removes_is_missed(typed, lat
     one.execute(LATE)
     one.execute(f"{BEGIN}; INSERT INTO late VALUES (1, 1)")
     steps = [(one, later), (other, "DELETE FROM shops WHERE id = 1")]
-    for sql, text in reversed(steps) if is_removed_first else steps:
-        sql.execute(text)
-    with pytest.raises(IntegrityError):
-        one.execute(end)
+    with marks.expect("sql: another commit left an orphan on a branch"):
+        for sql, text in reversed(steps) if is_removed_first else steps:
+            sql.execute(text)
+        with pytest.raises(IntegrityError):
+            one.execute(end)
 
 
 def test_a_deferred_duplicate_survives_an_update_of_its_other_row(typed):
