@@ -42,7 +42,7 @@ class MigratingCampaign(RowCampaign):
 
 
 @pytest.mark.parametrize("has_faults", search([True, False], quick_count=1))
-@pytest.mark.parametrize("seed", search([2, 3, 5, 7], quick_count=1))
+@pytest.mark.parametrize("seed", search(range(2, 42), quick_count=1))
 def test_no_row_is_lost_or_left_without_its_parent(monkeypatch, seed, has_faults):
     if seed % 4 == 3:
         lower_limits(monkeypatch)
