@@ -41,6 +41,13 @@ SELECT nextval('q'), nextval('s')
 INSERT INTO u DEFAULT VALUES RETURNING *
 ?ALTER TABLE u ADD n int DEFAULT nextval('s'), ADD m int DEFAULT currval('s')
 
+-- defaults with several sequences
+CREATE TABLE u (a serial, b smallserial)
+!INSERT INTO u (b) VALUES (32768)
+INSERT INTO u DEFAULT VALUES RETURNING *
+ALTER TABLE u ADD c int DEFAULT nextval('public.U_a_seq')
+INSERT INTO u (c, a) VALUES (DEFAULT, DEFAULT) RETURNING *
+
 -- the end of a serial key
 !INSERT INTO item (id) VALUES (2147483648)
 !INSERT INTO item (n) VALUES (2147483648)

@@ -24,6 +24,7 @@ from quorate.sqlcore import ROWID_NAMES, TERMS_PREFIX, folded, quoted
 from quorate.sqlvalues import DYNAMIC, sql_error
 
 _INTERNAL_TABLE: Final = re.compile(rf"{sequences.TABLE}|{TERMS_PREFIX}\d+_.+")
+_PLAIN_SEQUENCE: Final = re.compile(r"""\bpg_nextval\('(?:public\.)?"?(\w{1,63})"?'\)""", re.ASCII)
 _DEFAULT: Final = nodes.Operation("default", [])
 
 
@@ -206,11 +207,18 @@ def new_rows(change: nodes.Change, table: Relation, scope: Scope) -> tuple[list[
 
 def _needs_order(tree: object, table: Relation, scope: Scope) -> bool:
     """Return whether new values may depend on each other through a sequence."""
-    defaults = [one.default for one in table.columns.values()]
-    if any("pg_currval" in one for one in defaults) or len([one for one in defaults if "pg_nextval" in one]) > 1:
+    if _may_share_sequence(table):
         return True
     names = (folded(one.name) for one in walk(tree) if isinstance(one, nodes.FunctionCall))
     return any(one in ("nextval", "currval", "lastval") or scope.unit.is_stored_function(one) for one in names)
+
+
+def _may_share_sequence(table: Relation) -> bool:
+    """Return whether a default may use the sequence of another one. A name that is not plain can mean any."""
+    defaults = " ".join(one.default for one in table.columns.values())
+    call_count = defaults.count("pg_nextval")
+    names = set(_PLAIN_SEQUENCE.findall(folded(defaults)))
+    return "pg_currval" in defaults or call_count > max(1, len(names))
 
 
 def in_table_order(assignments: nodes.Assignments, table: Relation, scope: Scope) -> nodes.Assignments:
