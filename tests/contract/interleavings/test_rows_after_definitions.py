@@ -70,35 +70,17 @@ def with_ties(seed):
     return Migration(f"seed {seed}", READ_COMMITTED, ["shops", "visits", "notes", "events", "numbers"], steps)
 
 
-# These have a wait that PostgreSQL lacks, also without the definition.
-EXTRA_WAITS = {
-    466: "a large statement keeps the locks of rows that were deleted while it waited",
-    761: "the writer of a duplicate also waits for the next holder of the other row",
-}
-
-
-def differences(seeds, postgres, monkeypatch):
-    """Compare some seeds of one block of fifty. The blocks vary the limits and the keyspace."""
-    block = seeds[0] // 50
-    if block % 2:
+@pytest.mark.parametrize("first", search(range(0, 3_000, 50), quick_count=2))
+def test_random_interleavings_differ_only_as_without_the_definition(postgres, monkeypatch, first):
+    if first % 100:
         row_count_max = messages.ROW_COUNT_MAX
         lower_limits(monkeypatch)
         monkeypatch.setattr(messages, "ROW_COUNT_MAX", row_count_max)  # it also limits the search for rows in the way
-    return kinds_of([*map(with_definition, seeds)], postgres, "shop" if block % 5 == 4 else "")
-
-
-@pytest.mark.parametrize("first", search(range(0, 3_000, 50), quick_count=2))
-def test_random_interleavings_differ_only_as_without_the_definition(postgres, monkeypatch, first):
-    seeds = [seed for seed in range(first, first + 50) if seed not in EXTRA_WAITS]
     with marks.expect("sql: a branch locked rows"):
-        assert differences(seeds, postgres, monkeypatch).count([]) >= 40
-
-
-@pytest.mark.soak
-@pytest.mark.xfail(raises=AssertionError, reason="see EXTRA_WAITS")
-@pytest.mark.parametrize("seed", EXTRA_WAITS)
-def test_a_statement_waits_no_longer_than_on_postgresql(postgres, monkeypatch, seed):
-    assert differences([seed], postgres, monkeypatch) == [[]]
+        found = kinds_of(
+            [*map(with_definition, range(first, first + 50))], postgres, "shop" if first % 250 == 200 else ""
+        )
+    assert found.count([]) >= 40
 
 
 @pytest.mark.parametrize("first", search(range(0, 600, 20), quick_count=1))
