@@ -118,6 +118,15 @@ def upgrade_database(database: sql.Database) -> None:
         )
 
 
+def _offers_row_locks(database: sql.Database) -> bool:
+    """Return False for a cluster below format 4."""
+    try:
+        database._file.session.cluster_format()
+    except Refused:
+        return False
+    return True
+
+
 def copy_csv(open_: Opener, path: Path, table: str, dialect: str | None, **options: Any) -> None:
     """Import a CSV file into a table, by default one with the name of the file."""
     from quorate.sql import csv_import
@@ -125,7 +134,10 @@ def copy_csv(open_: Opener, path: Path, table: str, dialect: str | None, **optio
     table = table or path.stem.lower()
     if dialect is None and options["is_exact"] and csv_import.needs_types(path):
         dialect = "postgresql"
-    count = csv_import.import_csv(in_dialect(open_, dialect), path, table, report=echo, **options)
+    database = in_dialect(open_, dialect)
+    if database.isolation is None and _offers_row_locks(database):
+        database = open_(dialect="sqlite", isolation="read committed", statement_timeout=0)
+    count = csv_import.import_csv(database, path, table, report=echo, **options)
     echo(f"copied {count:,} row{'s' * (count != 1)} from {path} into the table {table}")
 
 

@@ -4,23 +4,25 @@ import ast
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from datetime import UTC, datetime
+from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import UsageError
 from quorate.runtime import read_lines
 from quorate.sql.csv_cells import INFINITY, Reading, keeps_characters, notations
 from quorate.sql.csv_exact import ExactCell, NotExactError, Numeral, exact_rows, input_text
+from quorate.sql.csv_replacements import TableReplacement
 from quorate.sql.csv_sheets import Sheet, columns_named, line_error
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
-from quorate.sql.undo.positions import advance_to, read_positions
-from quorate.sqlcore import SchemaEntry, folded, quoted
+from quorate.sqlcore import SchemaEntry, Tokens, quoted
 
 # For a new table, in this order.
 _DECLARATIONS: Final = {
@@ -38,6 +40,7 @@ _IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A\d{1,3}(?:\.[12]\d\d){3}$|\
 _PYTHON_BYTES: Final = re.compile(r"""b(['"])(?:(?!\1)[ -\[\]-~]|\\[\\'tnr]|\\x[0-9a-f]{2})*+\1""")
 _SQL_BYTES: Final = re.compile(r"X'((?:[0-9A-F]{2})*+)'")
 _BATCH_ROW_COUNT: Final = 250
+_ATTEMPT_COUNT_MAX: Final = 3
 _OF_ONE_ROW: Final = (sqlite3.DataError, sqlite3.IntegrityError, sqlite3.ProgrammingError)
 
 
@@ -47,8 +50,8 @@ class _Content(NamedTuple):
     columns: list[ColumnDefinition]
     # The types of a new table.
     declarations: list[str]
-    # Each with its line.
-    rows: Iterator[tuple[int, list[Any]]]
+    # Reads them, each with its line.
+    rows: Callable[[], Iterator[tuple[int, list[Any]]]]
 
 
 # -- files of other programs --------
@@ -144,7 +147,10 @@ def _sheet_content(
     readings = [some[0] for some in candidates]
     if sheet.has_row_numbers:
         report("note: the first column has no name, so its numbers are left out")
-    rows = ((line, list(map(_value, cells, sheet.columns, readings))) for line, cells in sheet)
+
+    def rows() -> Iterator[tuple[int, list[Any]]]:
+        return ((line, list(map(_value, cells, sheet.columns, readings))) for line, cells in sheet)
+
     return _Content(sheet.columns, declarations, rows)
 
 
@@ -210,8 +216,7 @@ def _exact_value(cell: ExactCell, kind: str) -> Any:
 
 
 def _exact_content(path: Path, table: TableDefinition | None, *, is_typed: bool) -> _Content:
-    rows = _exact_rows(path)
-    line, names = next(rows)
+    line, names = next(_exact_rows(path))
     if any(type(name) is not str for name in names):
         raise line_error(path, line, "the first line must name the columns, in quotes")
     columns = columns_named(path, line, list(map(str, names)), table)
@@ -224,7 +229,11 @@ def _exact_content(path: Path, table: TableDefinition | None, *, is_typed: bool)
     else:
         declarations = []
         kinds = [one.type.name for one in columns]
-    return _Content(columns, declarations, ((line, list(map(_exact_value, cells, kinds))) for line, cells in rows))
+
+    def rows() -> Iterator[tuple[int, list[Any]]]:
+        return ((line, list(map(_exact_value, cells, kinds))) for line, cells in islice(_exact_rows(path), 1, None))
+
+    return _Content(columns, declarations, rows)
 
 
 # -- the table --------
@@ -257,12 +266,12 @@ def _maybe_insert_together(connection: Any, statements: list[tuple[str, list[Any
     return count
 
 
-def _insert_rows(connection: Any, path: Path, table: str, content: _Content, *, locks_rows: bool) -> int:
+def _insert_rows(connection: Any, path: Path, table: str, content: _Content, *, in_batches: bool) -> int:
     count = 0
-    rows = iter(content.rows)
-    while batch := list(islice(rows, _BATCH_ROW_COUNT if locks_rows else 1)):
+    rows = content.rows()
+    while batch := list(islice(rows, _BATCH_ROW_COUNT if in_batches else 1)):
         statements = [_insertion(connection, table, content.columns, values) for _, values in batch]
-        if locks_rows and (added := _maybe_insert_together(connection, statements)) is not None:
+        if in_batches and (added := _maybe_insert_together(connection, statements)) is not None:
             count += added
             continue
         for (line, _), statement in zip(batch, statements, strict=True):
@@ -273,27 +282,36 @@ def _insert_rows(connection: Any, path: Path, table: str, content: _Content, *, 
     return count
 
 
-@contextmanager
-def _emptied(connection: Any, name: str, given: list[str], report: Callable[[str], object]) -> Iterator[None]:
-    """Delete all rows, for a block that inserts the given columns. SQLite would give the ids of a plain key again."""
+def _may_roll_back(catalog: Catalog) -> bool:
+    """Return whether a refused row may end the transaction. Its line could then not be found by a second try."""
+    return any("rollback" in Tokens(one.sql).words for one in catalog.entries if "rollback" in one.sql.lower())
 
-    def keep_ids() -> None:
-        with connection._using() as engine:
-            for note in advance_to(engine, used):
-                report(f"note: {note}")
 
-    with connection._using() as engine:
-        used = read_positions(engine)
-    connection.execute(f"DELETE FROM {quoted(name)}")
-    position = used.ids.get(folded(name))
-    if position is None or position.table.alias is None or position.table.is_autoincrement:
-        yield
-    elif position.table.alias.name in given:
-        yield
-        keep_ids()  # this changes the table only if the file lacks the highest id
-    else:
-        keep_ids()
-        yield
+def _fill_table(
+    connection: Any,
+    path: Path,
+    name: str,
+    catalog: Catalog,
+    content: _Content,
+    *,
+    replacement: TableReplacement | None,
+    report: Callable[[str], object],
+) -> int:
+    """Run the transaction of an import."""
+    table = catalog.describe(name)
+    has_level = connection.isolation is not None
+    connection.execute("BEGIN ISOLATION LEVEL READ COMMITTED" if has_level else "BEGIN IMMEDIATE")
+    with connection, ExitStack() as stack:
+        if table is None:
+            pairs = zip(content.columns, content.declarations, strict=True)
+            declared = (f"{quoted(one.name)} {kind}".rstrip() for one, kind in pairs)
+            connection.execute(definition := f"CREATE TABLE {quoted(name)} ({', '.join(declared)})")
+            report(definition)
+        elif replacement is not None:
+            stack.enter_context(replacement.emptied(report))
+        if table and any(child.name == table.name for child, _ in catalog.referrers(name)):
+            connection.execute("PRAGMA defer_foreign_keys = ON")  # a row may come before its parent
+        return _insert_rows(connection, path, name, content, in_batches=has_level and not _may_roll_back(catalog))
 
 
 def import_csv(
@@ -310,7 +328,7 @@ def import_csv(
     """Add the rows of a file to a table in one transaction, and return their number.
 
     Args:
-        connection: One without an open transaction.
+        connection: One without an open transaction. Without an isolation level, it locks the database.
         path: A file that can be read twice.
         name: The table. If it does not exist, its columns get the types that all their cells have.
         replace: Whether the rows that the table has are deleted.
@@ -334,20 +352,18 @@ def import_csv(
     for column in content.columns:
         if column.generated:
             report(f"note: the table computes {column.name!r}, so its cells are left out")
-    locks_rows = is_typed and table is not None and not replace
+    replacement = None
+    if table is not None and replace:
+        for child, key in catalog.referrers(name):
+            if key.on_delete not in {"no action", "restrict"} and child.name != table.name:
+                raise UsageError(f"--replace would also change {child.name!r}; delete the rows with SQL first")
+        names = [one.name for one in content.columns]
+        replacement = TableReplacement(connection, table.name, names, map(itemgetter(1), content.rows()))
     connection.execute("PRAGMA foreign_keys = ON")
-    connection.execute("BEGIN" if locks_rows else "BEGIN IMMEDIATE")
-    with connection, ExitStack() as replacement:
-        if table is None:
-            pairs = zip(content.columns, content.declarations, strict=True)
-            declared = (f"{quoted(one.name)} {kind}".rstrip() for one, kind in pairs)
-            connection.execute(definition := f"CREATE TABLE {quoted(name)} ({', '.join(declared)})")
-            report(definition)
-        elif replace:
-            for child, key in catalog.referrers(name):
-                if key.on_delete not in {"no action", "restrict"} and child.name != table.name:
-                    raise UsageError(f"--replace would also change {child.name!r}; delete the rows with SQL first")
-            replacement.enter_context(_emptied(connection, name, [one.name for one in content.columns], report))
-        if table and any(child.name == table.name for child, _ in catalog.referrers(name)):
-            connection.execute("PRAGMA defer_foreign_keys = ON")  # a row may come before its parent
-        return _insert_rows(connection, path, name, content, locks_rows=locks_rows)
+    fill = partial(_fill_table, connection, path, name, catalog, content, replacement=replacement, report=report)
+    for _ in range(_ATTEMPT_COUNT_MAX - 1):
+        try:
+            return fill()
+        except SerializationFailure as cause:  # such as a deadlock with another writer
+            report(f"note: the import begins again: {cause}")
+    return fill()

@@ -110,7 +110,7 @@ def lowest_new_id(engine: apsw.Connection, table: TableFacts) -> int:
     return highest_id + 1
 
 
-def _as_id(value: Any) -> int | None:
+def as_id(value: Any) -> int | None:
     """Return the id for a value such as 8, 8.0 or '8'. SQLite refuses a row for which there is none."""
     for kind in (int, float):
         with contextlib.suppress(ValueError, OverflowError):
@@ -164,7 +164,7 @@ class IdSupply:
     def take(self, given: Any) -> Any:
         """Return the id for a row; None leaves it to SQLite."""
         if given is not None:
-            if (number := _as_id(given)) is not None:
+            if (number := as_id(given)) is not None:
                 if self.taken_count < len(self.granted):
                     self.given.add(number)
                 self.next_guess = max(self.next_guess, number + 1)
