@@ -128,6 +128,31 @@ def test_a_second_run_loses_no_step_of_a_new_sequence(typed):
     assert column(one, "COMMIT; SELECT nextval('numbers')") == [2]
 
 
+@pytest.mark.parametrize("count", [2, 300])
+@pytest.mark.parametrize(
+    ("definition", "name"),
+    [
+        ("CREATE SEQUENCE numbers", "numbers"),
+        ("ALTER SEQUENCE earlier RESTART", "earlier"),
+        ("CREATE TABLE made (id serial PRIMARY KEY)", "made_id_seq"),
+        ("ALTER TABLE sales ADD m int", "sales_id_seq"),
+    ],
+)
+def test_a_write_with_values_of_its_own_sequence_locks_only_rows(typed, definition, name, count):
+    one, other, impatient = typed
+    one.execute("CREATE SEQUENCE earlier; CREATE SEQUENCE shared")
+    one.execute(f"BEGIN; {definition}; {NEW_SHOP}")
+    other.execute(f"BEGIN; {NEW_SHOP}")
+    fill = f"INSERT INTO shops (n) SELECT nextval('{name}') FROM generate_series(1, {count}) RETURNING n"
+    with marks.expect("sql: a statement ran again"):
+        assert column(one, fill) == [*range(1, count + 1)]
+    impatient.execute(f"{ADD_OTHER}; SELECT nextval('shared'), nextval('shops_id_seq')")
+    one.execute(f"UPDATE shops SET n = nextval('{name}') WHERE id = 1; COMMIT")
+    other.commit()
+    assert impatient.execute(f"SELECT nextval('{name}'), nextval('shared')").fetchone() == (count + 2, 2)
+    assert column(impatient, "SELECT n FROM shops WHERE id < 3 ORDER BY id") == [count + 1, 12]
+
+
 def test_the_lock_of_a_sequence_is_not_packed(typed, monkeypatch):
     monkeypatch.setattr(transaction, "PACK_KEY_COUNT", 1)
     *_, one = typed

@@ -40,6 +40,15 @@ TIES = [
     ),
     (["CREATE TRIGGER t AFTER INSERT ON notes FOR EACH ROW EXECUTE FUNCTION audited()"], [NOTE, REMOVE]),
 ]
+STEPS = [
+    "UPDATE shops SET v = nextval('made_k_seq') WHERE id = {id} RETURNING v",
+    "INSERT INTO visits (shop) SELECT 1 + nextval('made_k_seq') % 2 RETURNING shop",
+    "SELECT nextval('made_k_seq')",
+]
+OWN_SEQUENCES = [
+    (["CREATE SEQUENCE made_k_seq OWNED BY made.v"], STEPS),
+    (["DROP TABLE made", "CREATE TABLE made (k serial PRIMARY KEY)"], STEPS),
+]
 
 
 class WithDefinition(Scenario):
@@ -55,9 +64,9 @@ def with_definition(seed):
     return WithDefinition(name, READ_COMMITTED, tables, steps)
 
 
-def with_ties(seed):
+def with_ties(seed, ties=TIES):
     rng = random.Random(seed)
-    definitions, writes = TIES[seed % len(TIES)]
+    definitions, writes = ties[seed % len(ties)]
     others = [ADD, ADD, VISIT, migrations.IMPORT]
     if "visits" not in definitions[0]:  # PostgreSQL would wait for that table, even to find no child in it
         others.append(REMOVE)
@@ -90,6 +99,15 @@ def test_that_holds_for_keys_and_triggers_of_the_defined_tables(postgres, monkey
     tied = [*map(with_ties, range(first, first + 20))]
     pairs = zip(tied, play_all(tied, UnpreparedPort), strict=True)
     assert [MigrationComparison(*pair, postgres).kinds() for pair in pairs].count([]) >= 15
+
+
+@pytest.mark.parametrize("first", search(range(0, 300, 10), quick_count=1))
+def test_that_holds_for_writes_with_the_values_of_a_defined_sequence(postgres, monkeypatch, first):
+    if first % 20:
+        lower_limits(monkeypatch)
+    tied = [with_ties(seed, OWN_SEQUENCES) for seed in range(first, first + 10)]
+    pairs = zip(tied, play_all(tied, UnpreparedPort), strict=True)
+    assert [MigrationComparison(*pair, postgres).kinds() for pair in pairs].count([]) >= 7
 
 
 # Each with a seed that finds it.

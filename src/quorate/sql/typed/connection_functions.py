@@ -173,7 +173,12 @@ class ConnectionFunctions:
         has_effect = driver is not None and name in _WITH_EFFECTS
         if driver is not None and has_effect and driver.calls.is_replaying:
             return self._effects[key]  # a commit is checking an earlier write, and takes LookupError for a difference
+        recorded_count = self._recorded_count()
         result = function(*values)
+        if self._recorded_count() != recorded_count:
+            # It has moved a sequence that only this transaction can use. That is among the changes of the run, and is
+            # undone with them. So the next run has to take the step again, and gets the same value.
+            return result
         if has_effect:
             self._effects[key] = result
         if run is not None or has_effect:
@@ -341,7 +346,7 @@ class ConnectionFunctions:
         if value is None and shortened(name) != name:
             return self._step(quoted(shortened(name)), *position)
         is_of_ids, value = value is None, self._step_ids(name, position) if value is None else value
-        if self._recorded_count() != recorded_count:  # another run would undo this step, and still use its value
+        if position and is_of_ids and self._recorded_count() != recorded_count:  # a replay never sets ids back
             raise UnloggableError
         if not position or position[1]:
             self.last_values.note_call(name, value, is_next=not position, is_of_ids=is_of_ids)

@@ -132,8 +132,8 @@ def missing_sequence(name: str) -> Exception:
 
 def set_last_id(run: Run, table: str, last: int) -> None:
     """Move the sequence of a key that is the id of its row. New ids are also above all that exist."""
-    run("DELETE FROM sqlite_sequence WHERE name = ?", (table,))
-    run("INSERT INTO sqlite_sequence VALUES (?, ?)", (table, last))
+    if not run("UPDATE sqlite_sequence SET seq = ?2 WHERE name = ?1 RETURNING 1", (table, last)):
+        run("INSERT INTO sqlite_sequence VALUES (?, ?)", (table, last))
 
 
 def define_sequence(
