@@ -96,6 +96,9 @@ class Base(Protocol):
     def scan(self, start: bytes, end: bytes | None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs with start <= key < end, ordered by key, as of the start of the scan; None: no end."""
 
+    def scan_keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        """Yield the keys that `scan` would, if possible without reading their values."""
+
     def count(self) -> int:
         """Return the number of keys."""
 

@@ -34,7 +34,7 @@ from quorate.kernel.errors import Corrupt, DiskFull, QuorateError
 from quorate.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.storage.chunks import ChunkReader, chunks_of
 from quorate.storage.lmdbfile import FAILURES, LMDBFile
-from quorate.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_pairs, seal
+from quorate.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_keys, scan_pairs, seal
 from quorate.storage.lmdbstate import FORMAT
 from quorate.storage.lmdbwalks import read_tree
 
@@ -247,6 +247,14 @@ class LMDBBase:
         try:
             with self._file.view() as state:
                 yield from scan_pairs(self._path, state.current, start, end, is_reverse=reverse)
+        except FAILURES as cause:
+            self._file.reraise(cause)
+
+    def scan_keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        """Yield the keys with start <= key < end, in order."""
+        try:
+            with self._file.view() as state:
+                yield from scan_keys(self._path, state.current, start, end)
         except FAILURES as cause:
             self._file.reraise(cause)
 

@@ -161,6 +161,16 @@ def scan_pairs(
     yield from sorted(run, reverse=is_reverse)
 
 
+def scan_keys(path: Path, trees: Trees, start: bytes, end: bytes | None) -> Iterator[bytes]:
+    """Yield the keys with start <= key < end, in order. The checksums of their pages protect them. Raise Corrupt."""
+    for stored, _ in _rows(trees.keys, start, end, is_reverse=False):
+        if len(stored) > PREFIX_BYTES:  # the rest of a long key is stored with its value
+            rest = scan_pairs(path, trees, max(start, stored[1 : 1 + PREFIX_BYTES]), end)
+            yield from (key for key, _ in rest)
+            return
+        yield stored[1:]
+
+
 def _rows(keys: PageTree, start: bytes, end: bytes | None, *, is_reverse: bool) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows from `start` to at least `end`, or in reverse; runs of long keys are complete."""
     first = b"\1" + start[:PREFIX_BYTES]

@@ -87,6 +87,10 @@ class MemoryBase:
             for key in pairs.irange(start, end, inclusive=(True, False), reverse=reverse):
                 yield key, pairs[key]
 
+    def scan_keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
+        """Yield the keys with start <= key < end, in order."""
+        return (key for key, _ in self.scan(start, end))
+
     def count(self) -> int:
         """Return the number of keys."""
         return len(self._pairs)

@@ -83,6 +83,7 @@ def test_scans_are_in_order_both_ways_for_keys_of_any_length(make: Maker) -> Non
                 expected = [(key, key[:3]) for key in sorted(KEYS) if key >= start and (end is None or key < end)]
                 assert list(base.scan(start, end)) == expected
                 assert list(base.scan(start, end, reverse=True)) == expected[::-1]
+                assert list(base.scan_keys(start, end)) == [key for key, _ in expected]
 
     asyncio.run(main())
 

@@ -101,6 +101,9 @@ class Trial:
                 expected = [pair for pair in pairs if start <= pair[0] < end][::step]
                 with self.may_notice():  # also the pairs before an error must be right
                     assert all(a == b for a, b in zip(base.scan(start, end, reverse=step < 0), expected, strict=True))
+            keys = [key for key, _ in pairs if start <= key < end]
+            with self.may_notice():
+                assert all(a == b for a, b in zip(base.scan_keys(start, end), keys, strict=True))
         with self.may_notice(), closing(base.snapshot()) as view:
             assert read_stream("view", view.chunks(1 << 20)) == (base.meta, pairs)
 

@@ -26,6 +26,7 @@ def value_counts(base):
 def require_equal(base, model):
     assert list(base.scan(b"", None)) == sorted(model.items())
     assert list(base.scan(b"", None, reverse=True)) == sorted(model.items(), reverse=True)
+    assert list(base.scan_keys(b"", None)) == sorted(model)
     assert {key: base.get(key) for key in model} == model
     assert base.count() == len(model)
 

@@ -39,16 +39,21 @@ def _fresh_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[bytes
     return space.runs.between(start, end)
 
 
-def _stored_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield stored keys and values in order."""
+def _stored_span(space: Space, start: bytes, end: bytes | None) -> tuple[bytes, bytes] | None:
+    """Return the bounds in the base of the keys that no flush has removed; None if there can be none."""
     flushed = max(space.flushed, space.flushing)
     if flushed is Flushed.EXCEPT_SERVICES:
         start, end = max(start, SERVICE_PREFIX), min(end or SERVICE_END, SERVICE_END)
     if flushed is Flushed.ALL or (end is not None and start >= end):
-        return
-    stop = bytes((space.db + 1,)) if end is None else space.prefix + end
-    for key, data in space.store.base.scan(space.prefix + start, stop):
-        yield key[1:], data
+        return None
+    return space.prefix + start, bytes((space.db + 1,)) if end is None else space.prefix + end
+
+
+def _stored_keys(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+    """Yield stored keys and values in order."""
+    if span := _stored_span(space, start, end):
+        for key, data in space.store.base.scan(*span):
+            yield key[1:], data
 
 
 def _merged(space: Space, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, bytes | None]]:
@@ -80,8 +85,10 @@ def _skip_deleted(space: Space, start: bytes, end: bytes | None, count: int) -> 
     # A fresh key that is not in the table is stored, so the second loop finds it.
     position = space.runs.first(start, end, table.get, 8 * count)
     passed_count = 0
-    for passed_count, (key, data) in enumerate(_stored_keys(space, start, position)):
-        if passed_count == count or table.get(key, data) is not None:
+    span = _stored_span(space, start, position)
+    for passed_count, stored in enumerate(space.store.base.scan_keys(*span) if span else ()):
+        key = stored[1:]
+        if passed_count == count or table.get(key, stored) is not None:
             position = key
             break
     # Not `spend`: replicas drop deleted keys at different times. This only ends the slice of `apply` and brings the
