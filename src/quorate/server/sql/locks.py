@@ -213,10 +213,16 @@ class LockTable(Generic[L]):
         self._wake(RECLAIMS)
 
     def _wake(self, *keys: str) -> None:
-        """Grant all keys before any waiter continues. It would otherwise overtake those that wait for its next key."""
+        """Grant all keys before any waiter continues. It would otherwise overtake those that wait for its next key.
+
+        PASS for a row comes first. It takes nothing from the others, and must not wait for the next writer too.
+        """
         granted = []
         for key in keys:
-            for locker, mode in list(self.queues.get(key, {}).items()):
+            waiters = list(self.queues.get(key, {}).items())
+            if len(waiters) > 1 and "\0" in key:
+                waiters.sort(key=lambda waiter: waiter[1] != messages.PASS)
+            for locker, mode in waiters:
                 if self.maybe_take(locker, key, mode):
                     self._dequeue(locker, key)
                     granted.append(locker)

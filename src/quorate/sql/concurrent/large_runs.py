@@ -3,6 +3,11 @@
 The keys are computed from the log and requested in parts, and the coordinator packs them. Unlike a small statement, a
 large one takes all its locks even if the first answer says that a row has changed, and keeps them for its next run.
 Each run is expensive, and after that the rows of this one can no longer change.
+
+*A row is deleted while the statement waits.* Its key is then in a pack, and cannot be released alone. So each run puts
+all its keys into packs of its own, and those of earlier runs are released when the statement ends. No other transaction
+can take a row in between, because both packs have it. As in PostgreSQL, a row that still exists after the wait stays
+locked although it no longer matches; see `keep_awaited`.
 """
 
 import sqlite3
@@ -63,6 +68,8 @@ class LargeRunLocks:
         self._tx = tx
         self._run = run
         self._kept = kept
+        # The ordinary locks that are needed only if this run counts.
+        self._own: messages.Keys = {}
 
     def maybe_get_ids(self) -> bool:
         """Get as many ids as the run has guessed. Return whether they are the same."""
@@ -107,9 +114,27 @@ class LargeRunLocks:
                 raise lock_timeout(f"NOWAIT did not get {describe_wait(answer)}")
             busy |= answer.busy
             self._note(answer)
-        self._kept.update(locks.trail[trail_count:])
-        self._kept.update((key, mode) for key, mode in keys.items() if key in locks.held)
+        self._own.update(locks.trail[trail_count:])
+        self.note_needed(keys)
         return busy
+
+    def note_needed(self, keys: messages.Keys) -> None:
+        """Note that the run depends on some keys, which an earlier run may have locked."""
+        held = self._tx.locks.held
+        self._own.update((key, mode) for key, mode in keys.items() if key in held)
+
+    def keep(self) -> KeyUses:
+        """Make its locks outlast the statement, and return their uses."""
+        assert self._own.keys() <= self._tx.locks.held.keys(), "a run releases none of its own locks"
+        self._kept.update(self._own)
+        return self.uses
+
+    def keep_awaited(self) -> None:
+        """Keep only the rows that were changed during a wait, and that the shown version still has."""
+        if self.answer.has_waited and (rows := self._run.remaining_rows(self.answer.changed or {})):
+            self._own = {}
+            self.lock(rows)
+            self.keep()
 
     def lock_free_rows(self, parts: KeyParts, patience: messages.Patience) -> messages.Keys:
         """Lock rows without waiting, and return the keys that the next run has to skip.
@@ -135,6 +160,7 @@ class LargeRunLocks:
         assert self.answer.changed is not None, "it begins empty"
         merge(self.answer.changed, changed)
         self.answer.busy |= answer.busy
+        self.answer.has_waited |= answer.has_waited
         if answer.head is not None:
             self.answer.head = answer.head
 

@@ -262,14 +262,14 @@ class LockingStatement:
             large.lock(keys)
         for keys in chain([whole], *run.guards.values()):
             large.uses.add(as_groups(keys), {})
-            self._kept |= {key: mode for key, mode in keys.items() if key in self._locks.held}
+            large.note_needed(keys)
         if not self._may_move:
             changed = large.answer.changed or {}
             for keys in obstacles:
                 self._passed |= {key: mode for key, mode in keys.items() if mode == messages.PASS and key in changed}
-            return large.uses if self._stays_valid(run, large.answer) else None
+            return large.keep() if self._stays_valid(run, large.answer) else None
         if large.validity is RunValidity.UNCHANGED:
-            return large.uses
+            return large.keep()
         snapshot = self._space.head
         # The log does not show what has become of the rows that a run has skipped or failed for. A second run began
         # after the wait for those rows, so its outcome is right for its own snapshot.
@@ -277,9 +277,10 @@ class LockingStatement:
             self._overtaken_count or not (obstacles.latest or run.error)
         )
         if may_count and (run.error is not None or maybe_carry_over(self._tx, run)):
-            return large.uses
+            return large.keep()
         run.undo()
         self._tx.show_current()
+        large.keep_awaited()
         self._is_fresh = True
         self._obstacles = None
         self._overtaken_count += 1
