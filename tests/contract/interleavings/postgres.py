@@ -41,6 +41,8 @@ class Postgres:
         self.adaptations, self.move_count = scenario.adaptations, 0
         self.open = {session for session, _ in scenario.steps}
         for session in self.open:
+            for text in scenario.session_setup(is_postgresql=True):
+                self.backends[session].query(text)
             self.backends[session].query(f"BEGIN ISOLATION LEVEL {scenario.level}")
 
     def run(self, session, text):

@@ -167,6 +167,10 @@ class Scenario(NamedTuple):
             f"INSERT INTO {table} VALUES {ROWS[table]}" for table in self.tables
         ]
 
+    def session_setup(self, *, is_postgresql):
+        """Return what each session runs after `setup`."""
+        return []
+
     def final_queries(self):
         return [f"SELECT * FROM {table} ORDER BY 1, 2" for table in self.tables]
 

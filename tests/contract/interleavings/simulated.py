@@ -49,6 +49,8 @@ class Quorate:
             self.connections[0].execute(text)
         self.used_tables = scenario.tables
         for session in sorted({session for session, _ in scenario.steps}):
+            for text in scenario.session_setup(is_postgresql=False):
+                self.connections[session].execute(text)
             self.connections[session].execute(f"BEGIN ISOLATION LEVEL {scenario.level}")
 
     def run(self, session, text):

@@ -50,6 +50,13 @@ SAME = {
     "an update waits for its own row before it reports a duplicate": written(
         READ_COMMITTED, "users", "A DELETE FROM users WHERE id = 1", "B UPDATE users SET code = 2 WHERE id = 1"
     ),
+    "the writer of a freed value does not wait for the next holder of its former row": written(
+        READ_COMMITTED,
+        "users",
+        "A UPDATE users SET code = 7 WHERE id = 2",
+        "B UPDATE users SET v = 1 WHERE id = 2",
+        "C UPDATE users SET code = 2 WHERE id = 1",
+    ),
     "a waiter for a parent does not stop the inserter of a child from updating it": written(
         READ_COMMITTED,
         "parents checked",

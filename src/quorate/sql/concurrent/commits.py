@@ -21,7 +21,7 @@ from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import SERIALIZABLE
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.errors import ended, not_serializable
+from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
 from quorate.sqlcore import Changes, Head, View, conflicts_of, messages
@@ -37,6 +37,7 @@ _STORED_LOG_BYTES_MAX: Final = 1 << 20
 def commit(tx: RowTransaction) -> None:
     """Commit. After an error other than TimedOut, nothing has happened."""
     space, session = tx.space, tx.space.session
+    check_temporary_keys(tx)
     if tx.has_turn:
         _commit_with_turn(tx)
         return
@@ -223,6 +224,15 @@ def check_references(tx: RowTransaction) -> None:
             raise exclusion.error()
         tx.find_orphans_of_log()
         tx.orphans.check(bool)
+
+
+def check_temporary_keys(tx: RowTransaction) -> None:
+    """Raise IntegrityError for an orphan in a temporary table, unless `check_references` is going to find it."""
+    space = tx.space
+    if not tx.writes_pages:
+        tx.orphans.check(bool)
+    if space.temporary.needs_full_check and space.engine.execute("PRAGMA temp.foreign_key_check").fetchall():
+        raise broken_foreign_key()
 
 
 def _commit_with_turn(tx: RowTransaction) -> None:

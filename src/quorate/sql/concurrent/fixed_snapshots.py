@@ -79,6 +79,7 @@ class UnseenCommits:
             space.show(snapshot, run.stops_at(length))
         except BaseException as cause:
             space.reset()
+            run.undo()
             space.head = snapshot
             space.forget_schema()
             space.log.cut(length)

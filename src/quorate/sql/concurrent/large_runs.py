@@ -7,7 +7,7 @@ Each run is expensive, and after that the rows of this one can no longer change.
 *A row is deleted while the statement waits.* Its key is then in a pack, and cannot be released alone. So each run puts
 all its keys into packs of its own, and those of earlier runs are released when the statement ends. No other transaction
 can take a row in between, because both packs have it. As in PostgreSQL, a row that still exists after the wait stays
-locked although it no longer matches; see `keep_awaited`.
+locked although it no longer matches, if the other commit has listed its keys; see `keep_awaited`.
 """
 
 import sqlite3
@@ -232,7 +232,7 @@ def maybe_carry_over(tx: RowTransaction, run: StatementRun) -> bool:
     """
     space = tx.space
     head = current_head(space.session)
-    if not run.plan.logs_all_locks:
+    if not (run.plan.logs_all_locks and run.can_be_moved):
         return False
     if head.schema != space.head.schema:
         difference = SchemaDifference(space.planner.schema.listing, listing_of(space.session, head))

@@ -37,6 +37,7 @@ _AGGREGATE: Final = re.compile(
 _AFTER_WHERE: Final = ("order", "limit", "window", "returning")
 # SQLite neither flattens a subquery that ends with this, nor moves conditions into it (sqlite.org/optoverview.html).
 _FENCE: Final = "LIMIT -1 OFFSET 0"
+_TEMPORARY_VIEW: Final = "SELECT 1 FROM temp.sqlite_schema WHERE type = 'view' AND name = ? COLLATE NOCASE"
 _NOT_AN_ALIAS: Final = re.compile(r",|on|using|join|natural|left|right|full|inner|cross|indexed|not")
 
 
@@ -97,6 +98,8 @@ class LockingRewrite:
         self.targets: list[Target] = []
         # The positions of those whose identities follow the columns of the result.
         self.outer: list[int] = []
+        # Whether a clause applies to a temporary view, whose rows only locks on tables can cover.
+        self.misses_rows = False
         self._engine, self._schema, self._tokens = engine, schema, tokens
         self._prefix = without_clauses(tokens.text(0, verb_place))
         self._common_tables = list(_common_tables(tokens))
@@ -277,7 +280,11 @@ class LockingRewrite:
     def _table_at(self, place: int) -> TableFacts | None:
         """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
         name = self._tokens.name(place)
-        if self._definition_of(place) is not None or name not in self._schema.entries:
+        if self._definition_of(place) is not None:
+            return None
+        if name not in self._schema.entries:
+            if self._engine.db_filename("temp") is not None and self._engine.execute(_TEMPORARY_VIEW, (name,)).get:
+                self.misses_rows = True
             return None
         if (stored := self._schema.stored_table(name)) is None:
             raise NotSupportedError(

@@ -12,7 +12,7 @@ from quorate.client.lock_cycles import enclosing_names
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function
-from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, commit_on_node, suits_node
+from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, check_temporary_keys, commit_on_node, suits_node
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit, _has_happened
@@ -73,6 +73,8 @@ class RowParticipant:
             pages, tx = self._store.pages, self._tx
             if tx.trigger_events:  # `finish_rows` fires them, and they may change how the rows have to be sent
                 await self._in_thread(bool)
+            if self._make is None and (tx.orphans.rows or tx.space.temporary.needs_full_check):
+                await self._in_thread(check_temporary_keys)
             part = pages.db.transaction()
             has_failed = tx.failure or tx.refusal or (tx.holder and tx.holder.refusal)
             if self._may_carry():

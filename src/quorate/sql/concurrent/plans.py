@@ -58,6 +58,7 @@ class Plan:
     has_virtual_tables: bool = False
     may_fail_halfway: bool = False
     reads_temporary: bool = False
+    writes_temporary: bool = False
     reads_catalog: bool = False
     # Whether its outcome depends only on the keys that it locks: always, or if it finds its one row.
     is_blind: bool = False
@@ -164,7 +165,7 @@ class Planner:
                     written |= {table: None} if code == "OpenWrite" else {}
             elif code == "Transaction" and first == TEMPORARY:
                 plan.reads_temporary = True
-                plan.is_loggable &= not root  # the second operand says whether it writes
+                plan.writes_temporary |= bool(root)  # the second operand says whether it writes
             elif code in ("Halt", "HaltIfNull") and first and root == _FAIL:
                 plan.may_fail_halfway = True
             elif code in ("VOpen", "VUpdate") and not self._is_function(engine, operand, "json_each", "[]"):
@@ -209,11 +210,15 @@ class Planner:
             if len(plan.targets) > len(plan.outer):  # without its clause, SQLite may have dropped an unused subquery
                 plan.tables = self._explained(engine, tokens.text(), parameters)[0].tables
             plan.is_loggable &= all(target.table.is_loggable for target in plan.targets)
+            plan.is_loggable &= not rewrite.misses_rows
             # FOR KEY SHARE does not keep the other columns of its row unchanged.
             table = plan.targets[0].table if plan.outer and plan.targets[0].row_mode else None
         if tokens[verb] in WRITE_VERBS and plan.is_loggable:
             table = self._plan_write(engine, plan, tokens, verb)
-        if plan.has_triggers:
+        if plan.writes_temporary:  # its triggers may copy new ids to where no renumbering reaches them
+            temporary = Schema(engine, "temp").triggers
+            plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain, temporary)
+        elif plan.has_triggers:
             plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain)
             named = set(map(tokens.name, range(len(tokens))))
             shared = [one for one in written if not self._has_own_ids(one.name)]
@@ -234,7 +239,8 @@ class Planner:
         place = verb + 2 * has_option + (1 if tokens[verb] == "update" else 2)
         place += 2 * (tokens[place + 1] == ".")
         if (name := self.schema.stored_table(tokens.name(place))) is None:
-            plan.has_triggers, plan.is_loggable = True, tokens.name(place) in self.schema.entries
+            plan.has_triggers = True
+            plan.is_loggable = plan.writes_temporary or tokens.name(place) in self.schema.entries
             return None
         table = self.schema.table(engine, name)
         plan.changed_table = table.name

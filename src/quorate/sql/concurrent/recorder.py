@@ -18,6 +18,8 @@ class Recorder:
     def __init__(self, engine: apsw.Connection) -> None:
         # None while nothing is recorded.
         self.changes: RowLog | None = None
+        # Those of a mixed run in temporary tables, for the check of their foreign keys.
+        self.temporary_changes: RowLog | None = None
         # Whether a change could not be recorded.
         self.has_failed = False
         # The tables whose position in `sqlite_sequence` a statement of the transaction has set.
@@ -33,6 +35,8 @@ class Recorder:
         if (changes := self.changes) is None:
             if update.table_name == "sqlite_sequence":
                 self.repositioned |= {str(row[0]): None for row in (update.old, update.new) if row}
+            return
+        if update.database_name == "temp" and (changes := self.temporary_changes) is None:
             return
         try:
             old, new = update.old, update.new

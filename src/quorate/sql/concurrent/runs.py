@@ -16,10 +16,12 @@ from quorate.sql.concurrent.busy_rows import BusyRows
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
 from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
+from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.row_keys import KEY_SHARERS, add_referenced, key_of_row
 from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
 from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, collected, joined
+from quorate.sql.concurrent.temporary_tables import RunUndo
 from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
 from quorate.sql.dbapi.statements import Steps
 from quorate.sqlcore import (
@@ -56,6 +58,8 @@ class StatementRun:
         self._refusal_count = 0
         # The outcome of the latest run.
         self.changes = RowLog()
+        # Only for a mixed run; see `temporary_tables.py`.
+        self.temporary_changes: RowLog | None = None
         self.rows: CollectedRows = []
         self.count = 0
         self.took_s = 0.0
@@ -77,11 +81,15 @@ class StatementRun:
         """Run it. An error that depends on the rows is an outcome; any other is raised."""
         space = self._space
         self._start(text, guesses_ids=guesses_ids)
-        if self.error is not None and space.may_be_miscounted(self.error) and self.changes:
+        if self.error is not None and space.may_be_miscounted(self.error) and self._has_changes:
             self.undo()
             if space.holds_after(self.changes, self._has_no_orphan):
                 with space.without_refusals():
                     self._start(text, guesses_ids=guesses_ids)
+
+    @property
+    def _has_changes(self) -> bool:
+        return bool(self.changes or self.temporary_changes)
 
     def _has_no_orphan(self) -> bool:
         space = self._space
@@ -103,6 +111,10 @@ class StatementRun:
             self.conflicts.cut(0)
             self.key_shared = None
         self._has_run = True
+        if plan.writes_temporary:
+            self.temporary_changes = recorder.temporary_changes = RowLog()
+            if space.branch is None:  # a branch never replays its own rows
+                space.temporary.begin_run()
         recorder.changes, recorder.has_failed, recorder.run = self.changes, False, self
         checks_keys = self._steps is None or not self._steps.postpones_keys
         try:
@@ -120,6 +132,10 @@ class StatementRun:
                 # In SQLite's count, an old orphan that goes cancels a new one.
                 if checks_keys and plan.has_foreign_keys and not recorder.has_failed:
                     space.check_references(self.changes.between(first))
+            if checks_keys and self.temporary_changes:
+                orphans = Orphans(space)
+                self.add_temporary_orphans(orphans)
+                orphans.check(space.is_immediate)
             if checks_keys and space.has_own_timing and not (text or recorder.has_failed):
                 space.check_immediate(self.changes)
             if plan.has_virtual_tables:  # makes their modules write what they have in memory
@@ -131,10 +147,10 @@ class StatementRun:
                 raise
             self.error = error
         finally:
-            recorder.changes = recorder.run = None
+            recorder.changes = recorder.temporary_changes = recorder.run = None
         # The log cannot tell which rows stay after FAIL.
         if recorder.has_failed or (
-            plan.may_fail_halfway and self.changes and isinstance(self.error, apsw.ConstraintError)
+            plan.may_fail_halfway and self._has_changes and isinstance(self.error, apsw.ConstraintError)
         ):
             raise UnloggableError
         if plan.renumbered:
@@ -142,11 +158,18 @@ class StatementRun:
         if plan.outer:
             self._lock_result()
 
+    def add_temporary_orphans(self, orphans: Orphans) -> None:
+        """Add the rows of temporary tables that it has left without their parents."""
+        if self.temporary_changes and self._space.has_foreign_keys:
+            orphans.add_from(self._space.schema_of("temp"), self.temporary_changes)
+
     def keep(self) -> None:
         """End its savepoint."""
         if self._before is not None:
             self._space.run("RELEASE statement")
             self._before = None
+            if self.plan.writes_temporary:
+                self._space.temporary.end_run()
 
     def stops_at(self, length: int) -> list[Stop]:
         """Return what sets its savepoint again in a replay, if its changes begin at this length of the log."""
@@ -154,10 +177,19 @@ class StatementRun:
             return []
         return [(length, partial(self._space.run, "SAVEPOINT statement"))]
 
+    @property
+    def can_be_moved(self) -> bool:
+        """Whether `show_on` works. A branch cannot restore an image of temporary tables."""
+        return not self.plan.writes_temporary or self._space.branch is None
+
     def show_on(self, head: Head) -> None:
         """Show the log and the changes of the latest run on another version. `undo` and `keep` still apply."""
         space = self._space
-        space.run("ROLLBACK TO statement; RELEASE statement")
+        assert self.can_be_moved, "a replay would lose its changes of temporary tables"
+        if self.plan.writes_temporary:
+            space.reset()
+        else:
+            space.run("ROLLBACK TO statement; RELEASE statement")
         try:
             space.move(head)
         finally:
@@ -170,8 +202,11 @@ class StatementRun:
         """Take back the latest run, if it was not kept."""
         if self._before is not None:
             space, (last_id, count), self._before = self._space, self._before, None
-            if space.engine.in_transaction:
+            if space.temporary.run_undo is RunUndo.IMAGE:
+                space.reset()
+            elif space.engine.in_transaction:
                 space.run("ROLLBACK TO statement; RELEASE statement")
+            space.temporary.undo_run()
             space.engine.set_last_insert_rowid(last_id)
             space.uncounted = space.engine.total_changes() - count
 

@@ -2,17 +2,30 @@
 
 Their changes are in the open transaction of SQLite, but not in the log. So a replay would lose them.
 The workspace therefore takes an *image* of the temporary database first, and writes it back afterwards. From then on
-SQLite cannot undo these changes, so there are also images for the earlier savepoints and for the beginning. A statement
-that may run again must not change them, so one that writes both kinds of tables needs wider locks.
+SQLite cannot undo these changes, so there are also images for the earlier savepoints and for the beginning.
+
+Their foreign keys refer only to each other, so no other transaction can violate one. The node does not know them, and
+SQLite's count of violations does not survive a replay. So the transaction keeps their orphans (`orphans.py`), and
+checks those before it sends its commit.
+
+A *mixed run* changes temporary tables, and also writes or locks stored rows. It has two races with other commits.
+
+*Its snapshot was stale.* The rollback to the run's savepoint takes back both kinds of changes, and it runs again.
+
+*It is checked on a later version.* That replays its stored rows while it is still undecided, and ends its savepoint.
+The temporary tables keep its changes, as they keep earlier ones. If the check then fails, only an image can take them
+back. `RunUndo` says which of the two ways applies.
 """
 
 from contextlib import closing
+from enum import Enum, auto
 from typing import Any, Final
 
 import apsw
 
+from quorate.kernel import marks
 from quorate.sql.concurrent.plans import TEMPORARY, instructions
-from quorate.sqlcore import DEFERS, Schema, Tokens, folded
+from quorate.sqlcore import Schema, folded
 
 BEGINNING: Final = -1
 """In place of the number of a savepoint."""
@@ -29,12 +42,16 @@ def writes_only_temporary(engine: apsw.Connection, text: str, parameters: Any) -
 
 
 def are_independent(temporary: Schema) -> bool:
-    """Return whether a replay fires none of their triggers, and a commit has none of their constraints to check."""
-    if any(folded(one.table) not in temporary.entries or DEFERS in one.sql for one in temporary.triggers):
-        return False
-    return not any(
-        "references" in Tokens(one.sql).words for one in temporary.entries.values() if "references" in folded(one.sql)
-    )
+    """Return whether a replay fires none of their triggers. SQLite cannot turn temporary ones off."""
+    return all(folded(one.table) in temporary.entries for one in temporary.triggers)
+
+
+class RunUndo(Enum):
+    """What takes back the changes that an undecided run has made in temporary tables."""
+
+    NO_RUN = auto()
+    SAVEPOINT = auto()
+    IMAGE = auto()
 
 
 class TemporaryTables:
@@ -47,8 +64,14 @@ class TemporaryTables:
         self.has_changes = False
         # Whether the cluster has committed the transaction. Any thread may set it.
         self.is_committed = False
+        # Whether SQLite's own DROP TABLE may have left orphans, which only a search finds.
+        self.needs_full_check = False
+        self.run_undo = RunUndo.NO_RUN
         self._engine = engine
         self._images: dict[int, bytes] = {}
+        # The state before a mixed run: `has_changes` for SAVEPOINT, and the tables for IMAGE.
+        self._had_changes = False
+        self._before_run = b""
 
     @property
     def are_lost(self) -> bool:
@@ -65,6 +88,11 @@ class TemporaryTables:
         assert self.has_changes, "otherwise ROLLBACK is enough"
         present = self._read()
         try:
+            if self.run_undo is RunUndo.SAVEPOINT:
+                marks.hit("sql: a mixed run was checked on another version")
+                self._engine.execute("ROLLBACK TO statement")
+                self._before_run = self._read()
+                self.run_undo = RunUndo.IMAGE
             for number in reversed(range(savepoint_count)):
                 self._engine.execute(f"ROLLBACK TO q{number}")
                 self.keep_image(number)
@@ -86,6 +114,32 @@ class TemporaryTables:
     def forget_from(self, number: int) -> None:
         """Drop the images of a savepoint and of the later ones."""
         self._images = {at: image for at, image in self._images.items() if at < number}
+
+    def begin_run(self) -> None:
+        """Handle a mixed run that has just set its savepoint."""
+        assert self.run_undo is RunUndo.NO_RUN, "runs are not nested"
+        self._had_changes = self.has_changes
+        self.has_changes = True
+        self.run_undo = RunUndo.SAVEPOINT
+
+    def undo_run(self) -> None:
+        """Take back that run. The caller has rolled back its savepoint, or for IMAGE the transaction of SQLite."""
+        if self.run_undo is RunUndo.IMAGE:
+            self._write(self._before_run)
+        elif self.run_undo is RunUndo.SAVEPOINT:
+            self.has_changes = self._had_changes
+        self.end_run()
+
+    def end_run(self) -> None:
+        """Forget the state before that run."""
+        self.run_undo = RunUndo.NO_RUN
+        self._before_run = b""
+
+    def check_invariants(self, savepoint_count: int) -> None:
+        """Assert what holds between two statements."""
+        assert self.run_undo is RunUndo.NO_RUN, "each run is kept or undone"
+        assert all(number < savepoint_count for number in self._images), "an image ends with its savepoint"
+        assert not self._images or BEGINNING in self._images, "a rollback can restore the beginning"
 
     def _read(self) -> bytes:
         # To serialize a database without pages, SQLite would commit a write to all databases of the connection.

@@ -300,9 +300,9 @@ class RowTransaction:
                 space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
 
     def find_orphans_of_log(self) -> None:
-        """Replace `orphans` with those that the log leaves on the shown version."""
+        """Replace the `orphans` of stored tables with those that the log leaves on the shown version."""
         space = self.space
-        self.orphans.rows = []
+        self.orphans.rows = [row for row in self.orphans.rows if row.schema.database == "temp"]
         if space.log and space.has_foreign_keys and broken_reference(space.engine, space.schema, space.log):
             self.orphans.add_from(space.schema, space.log)
 
@@ -375,6 +375,8 @@ class RowTransaction:
                 self._lock_due_parents()
                 self.show_current()
                 space.check_immediate(space.log)
+            if not self.writes_pages:
+                self.orphans.check(space.is_immediate)
         except BaseException:
             deferrals.modes = before
             if len(self.locks.trail) > trail_count:
@@ -411,7 +413,6 @@ class RowTransaction:
         space, trail_count = self.space, len(self.holder.trail) if self.holder else 0
         if space.engine.in_transaction:
             space.run(f"SAVEPOINT q{len(self.savepoints)}")
-        orphans = (self.orphans.rows, len(self.orphans.rows)) if self.writes_pages else None
         self.savepoints.append(
             Savepoint(
                 name,
@@ -420,9 +421,10 @@ class RowTransaction:
                 len(self.uses),
                 space.deferrals.modes,
                 len(self.settings),
-                orphans,
+                (self.orphans.rows, len(self.orphans.rows)),
                 space.defers_all,
                 len(self.trigger_events),
+                had_log=not self.writes_pages,
             )
         )
         space.savepoints.append(LogMark(len(space.log), space.head))
@@ -465,12 +467,11 @@ class RowTransaction:
         self.uses.cut(savepoint.use_count)
         self.trigger_events.cut(savepoint.event_count)
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
-        if savepoint.orphans is None and (self.branch is not None or (self.has_turn and number < 0)):
+        if savepoint.had_log and (self.branch is not None or (self.has_turn and number < 0)):
             self._resume_log()
-        if savepoint.orphans is not None:
-            rows, count = savepoint.orphans
-            self.orphans.rows = rows[:count]
-        elif self.writes_pages:
+        rows, count = savepoint.orphans
+        self.orphans.rows = rows[:count]
+        if savepoint.had_log and self.writes_pages:
             self.find_orphans_of_log()
         if self.branch is not None:
             self.branch.applied = space.head.sequence
@@ -487,7 +488,6 @@ class RowTransaction:
         space.branch = None
         self.has_turn = False
         self.needs_full_check = False
-        self.orphans.rows = []
         space.recorder.repositioned.clear()
         space.forget_schema()
 

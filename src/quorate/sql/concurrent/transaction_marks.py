@@ -20,10 +20,12 @@ class Savepoint:
     # See `Deferrals.modes`.
     modes: Mapping[str, bool] = field(default_factory=dict)
     setting_count: int = 0
-    # `Orphans.rows` and its length; None while the transaction had a log.
-    orphans: tuple[list[Orphan], int] | None = None
+    # `Orphans.rows` and its length.
+    orphans: tuple[list[Orphan], int] = field(default_factory=lambda: ([], 0))
     defers_all: bool = False
     event_count: int = 0
+    # Whether the log had all changes of stored tables.
+    had_log: bool = True
 
 
 @dataclass(slots=True)

@@ -4,13 +4,13 @@ PostgreSQL locks the row before it evaluates WHERE and SET, and applications use
 reports only the rows that change. So each condition is rewritten to pass its row to the function LOCK first.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import apsw
 
 from quorate.sql.concurrent.locking_clauses import LOCK, Target
-from quorate.sqlcore import ColumnFacts, Schema, TableFacts, Tokens, folded, messages
+from quorate.sqlcore import ColumnFacts, Schema, SchemaEntry, TableFacts, Tokens, folded, messages
 
 _AFTER_ACTION: Final = ("on", "returning", ";")
 
@@ -56,7 +56,9 @@ def rewrite_upsert(tokens: Tokens, table: TableFacts, key_columns: list[ColumnFa
         targets.append(Target(table, messages.LOCK, reference_mode, messages.Patience.WAIT, is_conflict=True))
 
 
-def tables_of_trigger_upserts(engine: apsw.Connection, schema: Schema, text: str) -> list[str]:
+def tables_of_trigger_upserts(
+    engine: apsw.Connection, schema: Schema, text: str, temporary: Iterable[SchemaEntry] = ()
+) -> list[str]:
     """Return the tables on which the triggers of a statement run an upsert with a condition.
 
     A stored trigger cannot be rewritten, so only a lock on the whole table covers the row that it leaves unchanged.
@@ -65,7 +67,7 @@ def tables_of_trigger_upserts(engine: apsw.Connection, schema: Schema, text: str
 
     fired = {one.trigger_or_view for one in query_info(engine, text, actions=True).actions or ()}
     tables = []
-    for tokens in (Tokens(one.sql) for one in schema.triggers if one.name in fired):
+    for tokens in (Tokens(one.sql) for one in (*schema.triggers, *temporary) if one.name in fired):
         for update in _updates(tokens):
             into = max(place for place in tokens.level(0, update.set) if tokens[place] == "into")
             if update.where < update.end and (name := schema.stored_table(tokens.name(into + 1))):

@@ -467,7 +467,8 @@ class Workspace(ShownSchemas):
                     self.take_changes(self.session.store.pages.new_tag())
             self.roll_back_to(BEGINNING, may_replay=False)
         finally:
-            self.temporary.is_committed = False
+            self.temporary.is_committed = self.temporary.needs_full_check = False
+            self.temporary.end_run()
             self.session.pinned = None
             self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()
@@ -481,6 +482,7 @@ class Workspace(ShownSchemas):
 
     def check_invariants(self) -> None:
         """Assert that the savepoints lie in the log, and between the origin and the shown version."""
+        self.temporary.check_invariants(len(self.savepoints))
         lengths = [*(one.length for one in self.savepoints), len(self.log)]
         assert lengths == sorted(lengths), "savepoints are in the order of the log"
         if self.engine.in_transaction:

@@ -153,5 +153,8 @@ class ScopedWrite:
             return write_each_checked(space, write, self._items)
         outcome = write(self._items)
         if tx is not None and statement.verb == "drop" and space.counts_violations:
-            tx.needs_full_check = True
+            if tx.writes_pages:
+                tx.needs_full_check = True
+            if space.temporary.exist:
+                space.temporary.needs_full_check = True
         return outcome

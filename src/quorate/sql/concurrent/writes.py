@@ -215,6 +215,7 @@ class LockingStatement:
             raise run.error
         if self._tx.old_defaults:
             check_defaults(space, self._tx.old_defaults, self._text, run.changes)
+        run.add_temporary_orphans(self._tx.orphans)
         entries = run.log_entries()
         for use in uses:
             self._tx.uses.add(*use)
@@ -278,6 +279,8 @@ class LockingStatement:
         )
         if may_count and (run.error is not None or maybe_carry_over(self._tx, run)):
             return large.keep()
+        if may_count and not run.can_be_moved and self._overtaken_count >= _FORGOTTEN_COUNT_MAX:
+            raise UnloggableError  # only a lock on its tables brings it to an end
         run.undo()
         self._tx.show_current()
         large.keep_awaited()

@@ -49,12 +49,15 @@ def run_definition(site: DefinitionSite, text: str, *, heeds_case: bool) -> None
     runners |= {"comment on": _comment, "set constraints": _set_constraints, "refresh materialized view": refresh}
     runners = {"alter database upgrade": lambda editor, _: run_upgrade(editor)} | runners
     runners = {**_OF_ROUTINES, **runners}
+    had_snapshot = site.driver.tx is not None and site.driver.tx.has_snapshot
     editor = Editor(site, text)
     verb = parser.expect(*runners)
     refuse_namesakes(editor, text, heeds_case=heeds_case)
     with function_definitions.keeping_bound_names(editor, parser.words):
         runners[verb](editor, parser)
     parser.expect_end()
+    if verb == "set constraints":  # as in PostgreSQL, the snapshot begins with the first query
+        editor.tx.has_snapshot = had_snapshot
     if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger
         indexes.remove_lookups_from_triggers(editor)
 

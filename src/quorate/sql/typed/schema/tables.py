@@ -115,7 +115,10 @@ def insert_rows(editor: Editor, table: TableDefinition, query: str, *, may_rebui
     finally:
         if branch is not None:
             branch.may_rebuild = True
-    editor.site.selected_count = editor.site.driver.space.engine.changes()
+    if editor.schema_of(table.name) == "temp":  # after FOR UPDATE, the latest change may be that of a replay
+        [(editor.site.selected_count,)] = editor.query(f"SELECT count(*) FROM temp.{quoted(table.name)}")
+    else:
+        editor.site.selected_count = editor.site.driver.space.engine.changes()
 
 
 def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | None = None) -> None:

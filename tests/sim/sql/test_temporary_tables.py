@@ -1,0 +1,60 @@
+"""Statements that write temporary and stored tables change both or neither, while clients and leaders fail."""
+
+import pytest
+
+from quorate.kernel import marks
+from quorate.sim.failures import ProgramFailed
+from quorate.sql.concurrent.runs import StatementRun
+from tests.searches import search, sized
+from tests.sim.sql.row_campaign import RowCampaign, run_row_campaign
+from tests.sim.sql.small_limits import lower_limits
+from tests.sim.sql.test_planted_bugs import plant
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
+
+TEMPORARY = """BEGIN; CREATE TEMP TABLE transfers (number INTEGER PRIMARY KEY);
+CREATE TEMP TABLE moves (number INT REFERENCES transfers DEFERRABLE INITIALLY DEFERRED, account INT, change INT);
+CREATE TEMP TRIGGER moving AFTER INSERT ON moves
+  BEGIN UPDATE accounts SET balance = balance + NEW.change WHERE id = NEW.account; END;
+COMMIT"""
+COUNTS = "SELECT number, count(*) FROM moves LEFT JOIN transfers USING (number) GROUP BY 1"
+
+
+class TemporaryCampaign(RowCampaign):
+    def transact(self, sql, host):
+        if not hasattr(sql, "transfers"):
+            sql.executescript(TEMPORARY)
+            sql.transfers = []
+        super().transact(sql, host)
+        counts = dict(sql.execute(COUNTS).fetchall())
+        for number in sql.transfers:
+            allowed = {"ok": [4], "fail": [0], "info": [0, 4]}[self.outcomes[number]]
+            assert counts.get(number, 0) in allowed, "temporary rows have not followed their transaction"
+
+    def transfer(self, sql, number):
+        sql.transfers.append(number)
+        source, *others = self.rng.sample(range(4), 4)
+        sql.execute("INSERT INTO moves VALUES (?, ?, -3)", [number, source])
+        self.think()
+        sql.execute("SAVEPOINT moved")
+        for _ in range(self.rng.choice([1, 2])):
+            sql.execute("ROLLBACK TO moved")
+            targets = self.rng.choice([others, others[:1] * 3])
+            sql.executemany("INSERT INTO moves VALUES (?, ?, 1)", [(number, one) for one in targets])
+            self.think()
+        sql.execute("INSERT INTO transfers VALUES (?)", [number])
+
+
+@pytest.mark.parametrize("seed", search(range(11, 31), quick_count=1))
+def test_temporary_and_stored_rows_agree(monkeypatch, seed):
+    if seed % 2:
+        lower_limits(monkeypatch)
+    with marks.expect("sql: a statement ran again"):
+        run_row_campaign(seed, monkeypatch, sized(quick=60, soak=100), kind=TemporaryCampaign)
+
+
+@pytest.mark.soak
+def test_a_planted_bug_is_found(monkeypatch):
+    plant(monkeypatch, StatementRun._start, "space.temporary.begin_run()", "pass")
+    with pytest.raises((AssertionError, ProgramFailed), match="temporary rows"):
+        test_temporary_and_stored_rows_agree(monkeypatch, 11)
