@@ -39,6 +39,13 @@ CREATE VIEW lost AS SELECT * FROM a JOIN b USING (id), d;
 CREATE TABLE grows (v int); INSERT INTO grows VALUES (50);
 CREATE VIEW grown AS SELECT * FROM grows, a JOIN b USING (id);
 ALTER TABLE grows ADD later int;
+CREATE TABLE k (n int); INSERT INTO k VALUES (1), (2), (3); CREATE TABLE one (m int); INSERT INTO one VALUES (1);
+CREATE VIEW crossed (m, n) AS SELECT n, one.m FROM k LEFT JOIN one CROSS JOIN one o ON n = one.m;
+CREATE VIEW over_crossed AS SELECT * FROM crossed;
+CREATE VIEW product AS SELECT n, one.m FROM k JOIN one CROSS JOIN one o ON n = one.m;
+CREATE VIEW paged AS (SELECT *, 0 AS m FROM k ORDER BY n LIMIT 2) OFFSET 1;
+ALTER TABLE k ADD later int; ALTER TABLE one ADD n int;
+CREATE TABLE p (q_r serial PRIMARY KEY); CREATE TABLE p_q (r serial PRIMARY KEY);
 CREATE TABLE code (c text COLLATE "C"); INSERT INTO code VALUES ('É'); CREATE UNIQUE INDEX ON code (lower(c));
 CREATE TYPE mood AS ENUM ('sad', 'fine');
 CREATE TABLE t (id int, f float8, word text, doc text, m mood);
@@ -75,6 +82,26 @@ def test_using_in_an_old_view_applies_to_its_own_join(sql, view, row):
     cursor = sql.execute(f"SELECT * FROM {view}")
     assert [one[0] for one in cursor.description] == list(row)
     assert cursor.fetchall() == [tuple(row.values())]
+
+
+@pytest.mark.parametrize(
+    ("view", "rows"),
+    [
+        ("crossed", [(1, 1), (2, None), (3, None)]),
+        ("over_crossed", [(1, 1), (2, None), (3, None)]),
+        ("product", [(1, 1)]),
+        ("paged", [(2, 0), (3, 0)]),
+    ],
+)
+def test_the_clauses_of_an_old_view_are_grouped_as_in_postgresql(sql, view, rows):
+    assert sql.execute(f"SELECT * FROM {view} ORDER BY 1").fetchall() == rows
+    assert sql.execute(f"CREATE TABLE of_{view} AS SELECT * FROM {view}; SELECT * FROM of_{view}").fetchall() == rows
+
+
+def test_a_name_that_fits_the_ids_of_two_old_tables_means_only_the_first(sql):
+    assert sql.execute("SELECT nextval(pg_get_serial_sequence('p', 'q_r'))").fetchall() == [(1,)]
+    with pytest.raises(sqlite3.NotSupportedError, match="fits both"):
+        sql.execute("SELECT nextval(pg_get_serial_sequence('p_q', 'r'))")
 
 
 def test_an_old_view_that_has_lost_a_column_must_be_created_again(sql):

@@ -75,6 +75,8 @@ def test_a_condition_belongs_to_the_last_join_that_needs_one(sql, postgresql, ou
     [
         ("SELECT id FROM t", "n, t.id DESC"),
         ("SELECT id AS x FROM t", "x DESC"),
+        ("SELECT -id AS id FROM t", "id + 1"),
+        ("SELECT DISTINCT -id AS id, id + 1 FROM t", "id + 1"),
         ("SELECT id, count(*) FROM t GROUP BY id", "-id"),
         ("SELECT DISTINCT ON (n) n, id FROM t", "n, id DESC"),
         ("SELECT DISTINCT id, -id FROM t", "-id"),
@@ -98,6 +100,8 @@ def test_parentheses_do_not_separate_the_order_and_the_limits_of_a_query(sql, po
         ("(SELECT id FROM t ORDER BY id LIMIT 2) LIMIT 5", [1, 2]),
         ("(SELECT id FROM t ORDER BY id OFFSET 3) OFFSET 3", [7, 8]),
         ("(SELECT id AS x FROM t WHERE id < 3 LIMIT 5) ORDER BY -x", [2, 1]),
+        ("(SELECT count(*) FROM t LIMIT 1) ORDER BY count + 1", [8]),
+        ("(SELECT t.id FROM t, t u WHERE t.id = u.id + 6 LIMIT 5) ORDER BY -id", [8, 7]),
         ("(SELECT 1 AS x UNION SELECT 2 LIMIT 5) ORDER BY -x", [2, 1]),
         ("SELECT id FROM t CROSS JOIN conflict ON conflict.k = id", [1]),
     ],

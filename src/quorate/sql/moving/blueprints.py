@@ -8,8 +8,10 @@ from quorate.kernel.errors import UsageError
 from quorate.sql.moving.drift import PrintedSchema, describe_drift, owners_with_more
 from quorate.sql.moving.server import in_their_spelling
 from quorate.sql.typed.routines.sources import SWITCHES
+from quorate.sql.typed.schema.identities import ids_name
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.schema.texts import chosen_name, shortened
+from quorate.sql.typed.schema.resolution import column_in
+from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
 from quorate.sql.typed.syntax import literal
 from quorate.sqlcore import quoted
@@ -64,6 +66,11 @@ class Blueprint:
     def names(self) -> set[str]:
         """All that it defines."""
         return {*self.tables, *(one.owner for one in (*self.before_tables, *self.after_tables))}
+
+    def sequence_name(self, table: str, column: str) -> str:
+        """Return the name of one of `counters`."""
+        definition = self.tables[table]
+        return self.counters[table, column].name or ids_name(definition, column_in(definition, column))
 
     def add_named(self, kind: str, name: str, rest: str = "") -> None:
         """Add an extension, a type, a collation, a sequence or a view."""
@@ -220,7 +227,7 @@ class SchemaBuilder:
         """`attempt` runs a statement. If that fails, it has no effect, and the result is the reason."""
         self._source, self._existing, self._attempt = source, target.names, attempt
         for table, column in source.counters.keys() & target.counters.keys():
-            self._existing.add(target.counters[table, column].name or chosen_name(table, [column], "seq"))
+            self._existing.add(target.sequence_name(table, column))
         self.losses = [*source.losses, *_tables_without_place(source, target), *_long_names(source, target)]
         # Django makes a second index for LIKE, which we do not need.
         named = {one.what for one in target.after_tables}
@@ -235,12 +242,17 @@ class SchemaBuilder:
         # The user has to remove these.
         self.obstacles: list[str] = []
 
-    def create_tables(self) -> None:
-        """Create the tables and what they need."""
+    def create_tables(self, name_sequence: Callable[[str, str, str], None]) -> None:
+        """Create the tables and what they need. The function takes a table, a column and a name for its sequence."""
         self.define(self._source.before_tables)
         for table in self._source.tables.values():
             if table.name not in self._existing and self._attempt(_table_text(table)):
                 self._create_in_part(table)
+            # The sequence of a renamed table has its first name, by which defaults and programs find it.
+            for column in table.columns:
+                is_new = column.identity and table.name not in self._existing
+                if is_new and (table.name, column.name) in self._source.counters:
+                    name_sequence(table.name, column.name, self._source.sequence_name(table.name, column.name))
 
     def _create_in_part(self, table: TableDefinition) -> None:
         parts = [*(one.kind for one in table.constraints), *(what for one in table.columns for what in _clauses(one))]

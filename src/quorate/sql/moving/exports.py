@@ -1,6 +1,7 @@
 """Copies one snapshot of one of our databases into PostgreSQL, in one transaction there."""
 
 import contextlib
+from functools import partial
 from typing import Any, Final
 
 import apsw
@@ -15,6 +16,7 @@ from quorate.sql.moving.drift import printed_schema
 from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, RowDigest, chunks, their_value
+from quorate.sql.moving.sequence_names import name_their_sequence
 from quorate.sql.moving.server import PostgresServer, connected, in_their_spelling
 from quorate.sql.moving.their_schema import row_sources, their_blueprint
 from quorate.sql.typed.schema.model import ColumnDefinition
@@ -53,7 +55,7 @@ def export_postgresql(
         if PROGRESS_TABLE in catalog.by_name:
             raise UsageError("an import into this database has not finished; run it again first")
         builder = SchemaBuilder(plan := our_blueprint(run, catalog), target, server.attempt)
-        builder.create_tables()
+        builder.create_tables(partial(name_their_sequence, server.run, server.attempt))
         # Indexes and constraints are tried now, and built after the rows are there.
         with server.connection.transaction(force_rollback=True):
             later = [in_their_spelling(text) for text in builder.define(plan.after_tables)]

@@ -14,6 +14,7 @@ from quorate.sql.moving.id_positions import keep_position
 from quorate.sql.moving.meanings import Meanings
 from quorate.sql.moving.our_schema import our_blueprint, our_catalog
 from quorate.sql.moving.rows import RowCodec, their_value
+from quorate.sql.moving.sequence_names import name_our_sequence
 from quorate.sql.moving.server import PostgresServer, connected
 from quorate.sql.moving.table_loads import CREATE_PROGRESS, TableLoad, writing
 from quorate.sql.moving.their_schema import row_sources, stored_functions, their_blueprint
@@ -116,7 +117,7 @@ def _prepare(
     meanings.keep_order_of_bytes(plan)
     meanings.compare_database(plan)
     builder = SchemaBuilder(plan, our_blueprint(run, our_catalog(run, plan)), attempt)
-    builder.create_tables()
+    builder.create_tables(partial(name_our_sequence, typed._typed, attempt))
     builder.define(plan.after_tables)
     builder.check_migrations(server.run, run)
     sources = sorted(row_sources(server.run).items())

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.sql.moving.blueprints import Blueprint, Definition, fits_serial, sequence_options
 from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.sequences import Run, SequenceRow
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal
 from quorate.sqlcore import quoted
 from quorate.sqlvalues import DYNAMIC, TEXT, SqlType
 
@@ -137,6 +137,8 @@ def _column(plan: Blueprint, row: tuple[Any, ...]) -> ColumnDefinition:
     if (kind := None if enum else _our_type(similar)) is None:
         kind = TEXT.array if spelled.endswith("[]") else TEXT
         plan.losses += [f"the type {spelled} of column {name} of {table}: its values become text"] * (not enum)
+    if enum in TYPE_NAMES:
+        plan.losses.append(f"the enum {enum} of column {name} of {table}: a built-in type has its name; rename it")
     column = ColumnDefinition(name, kind, is_nullable=is_nullable, collation=collation, enum=enum, comment=comment)
     column = replace(column, is_varchar=spelled.removesuffix("[]") == "character varying")
     if identity:

@@ -18,6 +18,7 @@ from quorate.sql.typed.operands import (
     ASCII,
     BYTEWISE,
     INTEGERS,
+    NAME,
     NATIVE,
     Value,
     coerced,
@@ -143,12 +144,13 @@ def applied(name: str, arguments: Sequence[Value]) -> Value:
     )
     if any(one.collation == ASCII for one in given):
         sql = ascii_call(name, form, given) or sql
+    announced = announced_result(name, form, arguments, result)
     return Value(
         sql,
         SqlType(result),
-        collation=_collation(form, given, result),
+        collation=ASCII if announced == NAME else _collation(form, given, result),
         call=(form, given),
-        announced=announced_result(name, form, arguments, result),
+        announced=announced,
     )
 
 

@@ -31,12 +31,12 @@ from quorate.sql.typed.row_notes import RowNotes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import ENTRIES
-from quorate.sql.typed.schema.identities import rowid_column, sequence_of
+from quorate.sql.typed.schema.identities import ids_name, rowid_column, sequence_of, table_of_ids
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
-from quorate.sql.typed.schema.texts import chosen_name, shortened
+from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequence_connection import SequenceConnection
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
 from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
@@ -53,17 +53,6 @@ _CallKey = tuple[str, tuple[Any, ...]]
 
 class NeedsTableError(Exception):
     """A statement sets the sequence of generated ids, for which it needs the table that is the argument."""
-
-
-def table_of_ids(catalog: Catalog, sequence: str) -> str | None:
-    """Return the table whose generated ids PostgreSQL would take from a sequence."""
-    tables = (catalog.describe(name) for name in catalog.names() if sequence.startswith(name[:14]))
-    keys = ((table.name, key.name) for table in tables if table and (key := rowid_column(table)))
-    found = [table for table, key in keys if chosen_name(table, [key], "seq") == sequence]
-    if len(found) > 1:
-        what = f'the sequence "{sequence}", whose name fits both "{found[0]}" and "{found[1]}",'
-        raise unsupported(what, "rename one of the tables")
-    return found[0] if found else None
 
 
 def _random_bytes(count: int) -> bytes:
@@ -121,6 +110,8 @@ class ConnectionFunctions:
         self._inherited: dict[_CallKey, list[Any]] = {}
         # The latest result of each call with an effect in this transaction.
         self._effects: dict[_CallKey, Any] = {}
+        # See `transaction_commands.py`.
+        self.is_strict = False
         self.last_values = LastValues()
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
         self._apart = SequenceConnection(connect, self._driver)
@@ -367,7 +358,7 @@ class ConnectionFunctions:
         table = catalog.describe(table_of_ids(catalog, name) or "")
         if table is None or (key := rowid_column(table)) is None:
             raise sequences.missing_sequence(name)
-        limit = 2 ** (INTEGER_BITS[key.type.name if key.is_typed else "int8"] - 1)
+        limit = 2 ** (INTEGER_BITS[key.type.name if key.is_typed and self.is_strict else "int8"] - 1)
         if position and position[0] >= limit:
             raise sql_error("22003", f'setval: value {position[0]} is out of bounds for sequence "{name}"')
         if (value := self._move_ids(table.name, position)) >= limit:
@@ -403,7 +394,9 @@ class ConnectionFunctions:
         if own := sequence_of(column):
             name = Reader(own).table_name()
         elif column.identity:
-            name = chosen_name(table.name, [column.name], "seq")
+            name = ids_name(table, column)
+            if not self._is_system_current:  # a listing of all columns must not fail
+                table_of_ids(catalog, name, expected=table.name)
         elif owned := owned_sequences(catalog, table.name, column.name):
             name = owned[0]
         else:

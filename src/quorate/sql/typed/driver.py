@@ -30,12 +30,13 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.rows import spooled
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
 from quorate.sql.typed import nodes
-from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTableError, table_of_ids
+from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTableError
 from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.explanations import with_analysis
 from quorate.sql.typed.float_literals import with_decimals
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.long_names import is_defined, may_have_long_names, with_short_names
+from quorate.sql.typed.loose_names import refuse_loose_names
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.own_functions import with_own_functions
 from quorate.sql.typed.path_checks import check_utility
@@ -43,12 +44,11 @@ from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, p
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.definitions import drop_sequence_users, run_definition
-from quorate.sql.typed.schema.editor import Editor, shown_catalog
+from quorate.sql.typed.schema.definitions import run_definition
+from quorate.sql.typed.schema.editor import shown_catalog
 from quorate.sql.typed.schema.errors import is_id_too_large, translated
 from quorate.sql.typed.schema.namesakes import is_skipped
-from quorate.sql.typed.schema.sequence_owners import run_sequence_definition
-from quorate.sql.typed.schema.tables import separate_ids
+from quorate.sql.typed.schema.sequence_statements import run_for_sequence
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
 from quorate.sql.typed.sequences import TABLE, all_sequences, exhausted
 from quorate.sql.typed.setting_statements import run_setting
@@ -246,6 +246,7 @@ class TypedDriver:
     def _statements_of(self, sql: str) -> tuple[PlainStatement, ...]:
         # Several connections can share one driver.
         self._functions.shown_catalog = self._shown_catalog
+        self._functions.is_strict = self._connection._is_strict
         self._settings.zone_of_connection = self._connection._time_zone
         check_text(self._space.engine, sql, ProgrammingError)
         statements = plain_statements(sql) or (PlainStatement("", ""),)
@@ -373,9 +374,11 @@ class TypedDriver:
             parsed = parsed._replace(path=path)
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if prepared.keyword_column and (self._connection._is_strict or parsed.bindings is not None):
-                what = f"the keyword {prepared.keyword_column} beside a column or variable of that name"
-                raise unsupported(what, "put the name in quotes")
+            if prepared.loose_names and (self.is_strict or parsed.bindings is not None):
+                if self.is_strict and not is_doubtful:  # another client may have renamed it
+                    is_doubtful = True
+                    continue
+                refuse_loose_names(prepared.loose_names, heeds_case=self.is_strict)
             needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
             runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
             if len(items) > 1 and (
@@ -541,6 +544,11 @@ class TypedDriver:
         return self._connection._text_collation
 
     @property
+    def is_strict(self) -> bool:
+        """See `DefinitionSite`."""
+        return self._connection._is_strict
+
+    @property
     def time_zone(self) -> str:
         """See `DefinitionSite`."""
         return self._settings.time_zone
@@ -555,15 +563,9 @@ class TypedDriver:
         listing = None
         try:
             if words[1:] == ["sequence"]:
-                ended = run_sequence_definition(
-                    self, text, lambda name: table_of_ids(self.catalog(), name), separate_ids
-                )
-                for name in ended:
-                    self._last_values.forget_sequence(name)
-                    if words[0] == "drop" and "cascade" in Reader(text).words:
-                        drop_sequence_users(Editor(self, text), name)
+                run_for_sequence(self, text, self._last_values)
             else:
-                run_definition(self, text, heeds_case=self._connection._is_strict)
+                run_definition(self, text)
             listing = known_listing(self._space)
         finally:
             if words[0] not in ("set", "refresh"):

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.identities import rowid_column
-from quorate.sql.typed.schema.texts import chosen_name, shortened
+from quorate.sql.typed.schema.identities import ids_name, rowid_column
+from quorate.sql.typed.schema.texts import shortened
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error, uncertain
 
@@ -34,7 +34,7 @@ def id_use(tree: nodes.Query | nodes.Change, catalog: Catalog) -> IdUse | None:
         return None
     names = [*map(folded, tree.target.column_names)]
     is_left_out = tree.rows is None or (bool(names) and folded(key.name) not in names)
-    return IdUse(chosen_name(table.name, [key.name], "seq"), is_left_out and not tree.conflicts and not tree.resolution)
+    return IdUse(ids_name(table, key), is_left_out and not tree.conflicts and not tree.resolution)
 
 
 class LastValues:
@@ -56,8 +56,18 @@ class LastValues:
 
     def forget_sequence(self, name: str) -> None:
         """Keep a later sequence from inheriting the value of one that was dropped or renamed."""
-        if self._of_calls.pop(name, None) is not None:
-            self._unknown.add("")
+        for values in (self._of_calls, self._of_ids):
+            if values.pop(name, None) is not None:
+                self._unknown.add("")
+
+    def copy_value(self, old: str, new: str) -> None:
+        """Follow a sequence to a new name."""
+        self.forget_sequence(new)
+        for values in (self._of_calls, self._of_ids):
+            if old in values:
+                values[new] = values[old]
+        if self._latest == old:
+            self._latest = new
 
     def note_call(self, sequence: str, value: int, *, is_next: bool, is_of_ids: bool) -> None:
         """Note the result of `nextval` or `setval`."""

@@ -231,6 +231,8 @@ class Query:
     offset: Term | None = None
     # FOR UPDATE and its relatives, as they were written.
     locking: str = ""
+    # Whether its order stood after a parenthesis with its limit. Such an order can also compute with its results.
+    has_outer_order: bool = False
 
     @property
     def is_bare(self) -> bool:

@@ -1,13 +1,16 @@
-"""Corrects the views in which the release f88801c7 has misread USING or NATURAL.
+"""Corrects the views in which the release f88801c7 has misread joins or limits.
 
-It merged the columns for the whole FROM, and not for one join. So `*` began with them and lost their namesakes in
-other tables. A query compiles the source of such a view.
+It merged the columns of USING for the whole FROM, and not for one join. So `*` began with them and lost their namesakes
+in other tables. It also grouped `a LEFT JOIN b CROSS JOIN c ON x` from the left, and read `(… LIMIT 3) OFFSET 2` as two
+queries. A query compiles the source of such a view.
 """
 
 import sqlite3
+from functools import lru_cache
 from typing import Final
 
 from quorate.sql.typed import nodes
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.scopes import Rows
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import nodes_of_source
@@ -15,6 +18,8 @@ from quorate.sqlvalues import sql_error
 
 NESTED_JOINS: Final = "/* USING applies to its own join */"
 """A comment in the stored text of a view that `has_nested_using`, if a later release has compiled it."""
+CURRENT_PARSE: Final = "/* clauses are grouped as in PostgreSQL */"
+"""The same for a view that `needs_current_parse`."""
 
 
 def _merges(join: nodes.Join) -> bool:
@@ -42,11 +47,26 @@ def is_misread(query: str, definition: str) -> bool:
     return NESTED_JOINS not in definition and has_nested_using(query)
 
 
+@lru_cache(256)
+def needs_current_parse(query: str) -> bool:
+    """Return whether that release has made a tree with another meaning from a source."""
+    if not nodes_of_source(query):
+        return False
+    parser = Parser(query)
+    parser.query()
+    return parser.has_regrouped
+
+
+def is_misparsed(query: str, definition: str) -> bool:
+    """Like `is_misread`, for a view that has the right columns but may have wrong rows."""
+    return CURRENT_PARSE not in definition and needs_current_parse(query)
+
+
 def outdated_view(name: str) -> sqlite3.Error:
     """Return the error for a view that cannot be corrected."""
     return sql_error(
         "0A000",
-        f'an earlier release may have chosen wrong columns for the view "{name}", which needs a join with USING;'
+        f'an earlier release may have misread the joins or limits of the view "{name}";'
         " drop the view and create it again",
     )
 

@@ -25,7 +25,9 @@ BYTEWISE: Final = (ASCII, "binary")
 ASCII_NAMES: Final = ("c", "posix", "ucs_basic")
 EQUALITIES: Final = {"text": "binary", "bpchar": "rtrim"}
 """The collations of SQLite under which the same values of some types are equal as under their own."""
+NAME: Final = SqlType("name")
 _BPCHAR: Final = SqlType("bpchar")
+_ORDERINGS: Final = ("<", "<=", ">", ">=", "GREATEST", "LEAST")
 _IS_SHORT_TEXT: Final = re.compile(r"\A'[ -~]{0,63}'").fullmatch
 _IS_INTEGER: Final = re.compile(r"\A[(-]*\d+\)*").fullmatch
 
@@ -172,6 +174,8 @@ def coerced(value: Value, target: SqlType, context: Context = "implicit", what: 
     template = local_cast(template, source, target)
     if target.name == "name" and source.name in (UNKNOWN.name, TEXT.name) and not _IS_SHORT_TEXT(value.sql):
         template = "pg_catalog('stored_name', {0})"
+    if target == NAME.array and source.name in (UNKNOWN.name, TEXT.array.name):
+        template = f"pg_catalog('stored_names', {template})"
     if value.sql == "NULL" or (template == "{0}" and _collation_of(source) == _collation_of(target)):
         return value._replace(type=target, announced=None)
     stays_ascii = value.collation == ASCII and target.name in (TEXT.name, _BPCHAR.name)
@@ -214,6 +218,8 @@ def unified(values: Sequence[Value], what: str) -> list[Value]:
         values = [coerced(one, _BPCHAR, "assignment") for one in values]
     kind = values[0].type if len(types) == 1 and values[0].type.name == name else SqlType(name)
     collation = next((one.collation for one in values if one.collation), "")
+    if what in _ORDERINGS and UNKNOWN in types and any(one.announced == NAME for one in values):
+        collation = collation or ASCII  # the literal becomes a name
     for one in values:
         one.note_use(kind, collation, is_varchar=values[0].is_varchar)
     found = [coerced(one, kind) for one in values]

@@ -20,15 +20,6 @@ def _selected_from(query: Query) -> Query:
     return Query(nodes.Select([(nodes.Star(), "")], FromItem(query)))
 
 
-def _sorts_by_computed_outputs(query: Query, order: list[nodes.SortKey]) -> bool:
-    """Return whether an order has expressions on the result of a query, which only an enclosing query can compute."""
-    computed = [key.term for key in order if not isinstance(key.term, nodes.Reference | nodes.Constant)]
-    if not isinstance(query.body, nodes.Select) or query.body.is_distinct:
-        return bool(computed)
-    aliases = {alias for _, alias in query.body.items}
-    return any(isinstance(one, nodes.Reference) and not one.table and one.column in aliases for one in walk(computed))
-
-
 def _merged(inner: Query, outer: Query) -> Query:
     """Move the clauses of `outer`, which selects from `inner`, into that query.
 
@@ -37,18 +28,18 @@ def _merged(inner: Query, outer: Query) -> Query:
     """
     if (inner.order and outer.order) or (inner.limit and outer.limit) or (inner.offset and outer.offset):
         return outer
-    if _sorts_by_computed_outputs(inner, outer.order):
-        if not inner.locking:  # without its limit, the inner query would lock all rows
-            outer.limit = outer.limit or inner.limit
-            outer.offset = outer.offset or inner.offset
-            inner.limit = None
-            inner.offset = None
-        return outer
+    inner.has_outer_order |= bool(outer.order)
     inner.order = inner.order or outer.order
     inner.limit = inner.limit or outer.limit
     inner.offset = inner.offset or outer.offset
     inner.locking += outer.locking
     return inner
+
+
+def _is_product(origin: FromItem | Join) -> bool:
+    """Return whether some joins mean the same in any grouping."""
+    joins = (one for one in walk(origin, lambda node: isinstance(node, Query)) if isinstance(one, Join))
+    return all(one.kind == "inner" and not (one.using or one.is_natural) for one in joins)
 
 
 class _CommonInsert(NamedTuple):
@@ -78,6 +69,9 @@ def _only_insert(items: _CommonItems, main: nodes.Change) -> nodes.Change | None
 
 class Parser(TermParser):
     """The parser of one statement."""
+
+    # Whether it has grouped joins or limits in another way than f88801c7 did. See `old_views.py`.
+    has_regrouped = False
 
     def statement(self) -> Query | nodes.Change:
         """Read the rest of the text."""
@@ -138,7 +132,9 @@ class Parser(TermParser):
     def _query_after(self, first: Query) -> Query:
         query = self._compound(self._compound(first, "intersect"), "union", "except")
         if self.word in ("order", "limit", "offset", "fetch") and (query.limit or query.offset):
-            return _merged(query, self._last_clauses(_selected_from(query)))
+            merged = _merged(query, self._last_clauses(_selected_from(query)))
+            self.has_regrouped |= merged is query
+            return merged
         return self._last_clauses(query)
 
     def _last_clauses(self, query: Query) -> Query:
@@ -219,7 +215,10 @@ class Parser(TermParser):
             self.expect("join")
             right = self._from_item()
             if may_nest and needs_condition and self.word in _JOINS:
-                right = self._nested_joins(right)
+                first = right
+                right = self._nested_joins(first)
+                if right is not first and not (kind == "inner" and self.word == "on" and _is_product(right)):
+                    self.has_regrouped = True
                 may_nest = self.word not in _JOINS  # a chain without conditions would take exponential time
             if is_nested and not needs_condition:  # ON or USING belongs to the enclosing join
                 left = Join(left, right, kind, is_natural=is_natural)

@@ -7,17 +7,20 @@ hides, and refuses what would have another meaning. Names in values, such as a r
 
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.class_constants import class_constants
+from quorate.sql.typed.schema.texts import QUERY_PREFIX
 from quorate.sql.typed.scopes import Unit
 from quorate.sql.typed.search_paths import SearchPath
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader
 from quorate.sql.typed.tree_search import children_of, walk
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
-from quorate.sql.typed.volatility import nodes_of_view
+from quorate.sql.typed.volatility import nodes_of_view, relations_below
 from quorate.sqlcore import folded
 from quorate.sqlvalues import sql_error
 
@@ -49,6 +52,8 @@ def check_statement(path: SearchPath, unit: Unit, catalog: Catalog, bindings: Bi
     own = list(walk(unit.tree))
     for node in own + [node for one in unit.tables for node in nodes_of_view(one, catalog)]:
         _check_result(path, node, unit)
+        if isinstance(node, nodes.Change):
+            _check_defaults(path, node, catalog)
     # PostgreSQL looks up the names after RETURN or WHEN once, in the definition. Only those bodies have a zone.
     if not path.hides_public or (bindings is not None and bindings.zone is not None):
         return
@@ -101,6 +106,52 @@ def _check_result(path: SearchPath, node: object, unit: Unit) -> None:
         case nodes.Reference(_, name) if path.hides_public and name in _DEFINITION_COLUMNS:
             if any(one.source.oid for one in unit.facts.mark(node).origins):
                 raise path.refusal(f"the column {name} of the catalog")
+
+
+def _check_defaults(path: SearchPath, change: nodes.Change, catalog: Catalog) -> None:
+    """A default is stored with the value that it has under the usual path."""
+    table = catalog.describe(str(change.target.origin))
+    if table is None:
+        return
+    used = _defaulted_names(change, [one.name for one in table.columns])
+    for column in table.columns:
+        if column.is_typed and folded(column.name) in used:
+            shows_schema = path.hides_public and any(class_constants(column.default))
+            if shows_schema or "current_schema" in Reader(column.default).words:
+                raise path.refusal(f'the default of the column "{column.name}"')
+
+
+def _defaulted_names(change: nodes.Change, columns: list[str]) -> set[str]:
+    """Return the folded names of the columns that may get their defaults."""
+    pairs: list[tuple[str, nodes.Term]] = []
+    for names, term in [*change.assignments, *(one for conflict in change.conflicts for one in conflict.assignments)]:
+        pairs += zip(names, nodes.fields_of(term), strict=False)
+    given = columns
+    if change.verb == "insert":
+        given = change.target.column_names
+        match change.rows:
+            case nodes.Query(nodes.ValueRows(rows)):
+                given = given or columns[: len(rows[0])]
+                pairs += [pair for row in rows for pair in zip(given, row, strict=False)]
+            case nodes.Query(nodes.Select(items)):
+                given = given or columns[: len(items)]
+    left_out = set(map(folded, columns)) - set(map(folded, given))
+    return left_out | {folded(name) for name, term in pairs if term == nodes.Operation("default", [])}
+
+
+def _computes_current_schema(reader: Reader, catalog: Catalog) -> bool:
+    """Return whether a definition may store the value of `current_schema` in rows."""
+    words = reader.words
+    if reader.has("alter table"):
+        return "current_schema" in words and ("using" in words or {"add", "default"}.issubset(words))
+    runs_query = "materialized" in words[:2] or ("table" in words[:4] and not {"select", "values"}.isdisjoint(words))
+    if reader.word not in ("create", "refresh") or not runs_query or ("no", "data") in pairwise(words):
+        return False
+    names = [folded(one.strip('"')) for one in words]
+    if reader.word == "refresh":
+        names = [QUERY_PREFIX + one for one in names]
+    views = [below for one in filter(None, map(catalog.relation, names)) for below in relations_below(one, catalog)]
+    return "current_schema" in words or any("current_schema" in Reader(one.query).words for one in views)
 
 
 def _check_name(path: SearchPath, node: object, unit: Unit, catalog: Catalog) -> None:
@@ -182,6 +233,8 @@ def check_utility(path: SearchPath, text: str, catalog: Catalog, *, is_in_routin
     dump, which runs with an empty path and names every schema, so elsewhere only the targets count.
     """
     reader = Reader(text)
+    if _computes_current_schema(reader, catalog):
+        raise path.refusal("current_schema")
     creates = reader.word == "create"
     for name in _bare_targets(reader):
         if creates or (path.hides_public and folded(name) not in catalog.temporary_names):

@@ -17,6 +17,7 @@ from quorate.sql.typed.explanations import wants_analysis
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
+from quorate.sql.typed.loose_names import loose_names_of
 from quorate.sql.typed.own_functions import LATER_FUNCTIONS, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.path_checks import check_statement
@@ -32,7 +33,6 @@ from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.spelled_json import spelled_parameters
 from quorate.sql.typed.term_parser import refuse_bit_string
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
 from quorate.sqlcore import folded, quoted
@@ -132,9 +132,7 @@ class Prepared:
         self.statement = Statement(engine, "EXPLAIN QUERY PLAN " * bool(parsed.explanation) + compiled.text)
         self.statement.shown = parsed.text
         self.statement.has_effects = compiled.has_effects
-        # Those in the sources of views do not count.
-        own = (one for one in compiled.unit.keyword_columns if one in walk(parsed.tree))
-        self.keyword_column = next((one.column for one in own), "")
+        self.loose_names = loose_names_of(compiled.unit)
         self.order = compiled.order
         self.has_lists = compiled.has_lists
         self._pinned = compiled.pinned

@@ -1,7 +1,9 @@
 """Compiles queries."""
 
 import itertools
+import sqlite3
 from collections.abc import Callable
+from dataclasses import replace
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import has_bounded_numbers, is_partly_read, partial_reading
@@ -24,6 +26,30 @@ _PART_COUNT_MAX = 400
 
 def compile_query(query: nodes.Query, outer: Scope, on_first: Callable[[list[Value]], None] | None = None) -> Rows:
     """Compile a query. A recursive one reports the columns of its first part, which the other parts need."""
+    if not query.has_outer_order:
+        return _compile_whole(query, outer, on_first)
+    enclosing = outer.unit.enclosing_queries
+    if id(query) not in enclosing:
+        try:
+            return _compile_whole(query, outer, on_first)
+        except sqlite3.ProgrammingError:
+            enclosing[id(query)] = _sorting_results(query)
+    return _compile_whole(enclosing[id(query)], outer, on_first)
+
+
+def _sorting_results(query: nodes.Query) -> nodes.Query:
+    """Return a query for `(SELECT a AS x … LIMIT 3) ORDER BY -x`, which PostgreSQL refuses and f88801c7 accepted."""
+    inner = replace(query, order=[], has_outer_order=False)
+    outer = nodes.Query(nodes.Select([(nodes.Star(), "")], nodes.FromItem(inner)), order=query.order)
+    if not inner.locking:  # without its limit, the inner query would lock all rows
+        outer.limit = inner.limit
+        outer.offset = inner.offset
+        inner.limit = None
+        inner.offset = None
+    return outer
+
+
+def _compile_whole(query: nodes.Query, outer: Scope, on_first: Callable[[list[Value]], None] | None) -> Rows:
     prefix, outer = compile_common(query.common, outer, query)
     facts = outer.unit.facts
     if isinstance(query.body, nodes.Select):

@@ -137,6 +137,10 @@ class Unit:
     functions: StoredFunctions | None = None
     # The words such as `user` that have found a column. In PostgreSQL they are always functions.
     keyword_columns: list[nodes.Reference] = field(default_factory=list)
+    # The names that have found a typed table or its column in another case, each with that spelling.
+    other_spellings: list[tuple[nodes.FromItem | nodes.Reference, str]] = field(default_factory=list)
+    # What is compiled in place of a query, by its id. See `Query.has_outer_order`.
+    enclosing_queries: dict[int, nodes.Query] = field(default_factory=dict)
     facts: Facts = field(init=False)
 
     def __post_init__(self) -> None:
@@ -326,8 +330,8 @@ class Scope:
         name = folded(reference.column)
         if reference.table:
             scope, table = self._required_table(reference.table)
-            if reference.has_schema and scope.outer and scope.outer.table(table.name):
-                _refuse_alias(table, scope)
+            if reference.has_schema:
+                scope, table = _past_aliases(scope, table, name)
             yield scope, table.shown(name)
             if isinstance(table, Source):
                 yield scope, table.hidden(name)
@@ -358,6 +362,7 @@ class Scope:
             if len(found) > 1:
                 raise sql_error("42702", f'column reference "{reference.column}" is ambiguous')
             if found:
+                self._note_spelling(reference, found[0])
                 return self.bind(reference, found[0], owner)
         if reference.column in ("xmin", "xmax", "cmin", "cmax", "tableoid"):
             raise unsupported(f"the system column {reference.column}", "keep that value in a column of your own")
@@ -366,6 +371,13 @@ class Scope:
         reads_catalog = any(one.oid for scope in self.chain() for one in scope.sources)
         may_be_call = reference.table and reference.column in ("to_json", "to_jsonb", "row_to_json", "count", "concat")
         raise uncertain(error) if reads_catalog or may_be_call else error
+
+    def _note_spelling(self, reference: nodes.Reference, column: Visible) -> None:
+        name = column.value.name
+        if name != reference.column and folded(name) == folded(reference.column):
+            sources = [one.source for one in column.origins if one.source.item is not None]
+            if sources and self.unit.heeds_case:
+                self.unit.other_spellings.append((reference, name))
 
     def bind(self, term: nodes.Term, column: Visible, owner: Scope) -> Value:
         """Record that a term stands for a column of this scope, or of one around it."""
@@ -392,8 +404,20 @@ class Scope:
         return outputs
 
 
-def _refuse_alias(table: Source | JoinAlias, scope: Scope) -> None:
-    """In PostgreSQL, `public.t.a` passes over an alias or an item of WITH that has the name `t`."""
+def _is_alias(table: Source | JoinAlias, scope: Scope) -> bool:
     item = table.item if isinstance(table, Source) else None
-    if item is None or item.alias or (not item.schema and any(table.name in one.common for one in scope.chain())):
+    return (
+        item is None or bool(item.alias) or (not item.schema and any(table.name in one.common for one in scope.chain()))
+    )
+
+
+def _past_aliases(scope: Scope, table: Source | JoinAlias, column: str) -> tuple[Scope, Source | JoinAlias]:
+    """In PostgreSQL, `public.t.a` passes over an alias or an item of WITH that has the name `t`."""
+    if not _is_alias(table, scope) or scope.outer is None or (outer := scope.outer.table(table.name)) is None:
+        return scope, table
+    owner, found = _past_aliases(*outer, column)
+    if isinstance(found, JoinAlias) or (found.item is not None and _is_alias(found, owner)):
+        return scope, table
+    if isinstance(table, Source) and table.qualifier == found.qualifier and table.shown(column):  # SQLite would take it
         raise unsupported(f'a schema before "{table.name}", which is also an alias,', "choose another alias")
+    return owner, found

@@ -68,6 +68,9 @@ class IdsChange(NamedTuple):
 class SequenceStore(Protocol):
     """The table of the sequences, as one definition uses it."""
 
+    # See `DefinitionSite`.
+    is_strict: bool
+
     def read(self) -> dict[str, SequenceRow]:
         """See `all_sequences`."""
 
@@ -171,6 +174,8 @@ def define_sequence(
                 changes.append(
                     SequenceChange(name if verb == "alter" else "", row.name, given.get("owned_by"), given.get("cache"))
                 )
+                if row.name != name and (row.name in known or (store.is_strict and table_of(row.name))):
+                    raise sql_error("42P07", f'relation "{row.name}" already exists')
             if not store.maybe_lock(name, name if row is None else row.name):
                 return define_sequence(store, text, table_of, dropped)
             (current,) = store.write(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]

@@ -10,7 +10,7 @@ from quorate.sql.typed.fast.ties import expression_lookups
 from quorate.sql.typed.late_terms import may_have_late_terms
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, Visible
-from quorate.sql.typed.old_views import is_misread, outdated_view, with_stored_names
+from quorate.sql.typed.old_views import is_misparsed, is_misread, outdated_view, with_stored_names
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
@@ -52,6 +52,8 @@ def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:
             raise unsupported(f"the table {key} of PostgreSQL's catalog")
         raise sql_error("42P01", f'relation "{item.schema}{"." * bool(item.schema)}{name}" does not exist')
     scope.unit.tables.append(relation)
+    if relation.is_typed and relation.name != name:
+        scope.unit.other_spellings.append((item, relation.name))
     return relation, f"{quoted(item.schema)}." * bool(item.schema) + quoted(name)
 
 
@@ -248,6 +250,14 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
         if len(rows.columns) != len(names):  # `push_conditions` finds columns by their places
             del unit.subqueries[id(item)]
         return with_stored_names(rows, view.name, names)
+    if any(is_misparsed(one.query, one.definition) for one in below):
+        try:
+            rows = _view_rows(item, view, scope, tables_as_created(view, unit))
+        except sqlite3.ProgrammingError as cause:
+            raise outdated_view(view.name) from cause
+        if len(rows.columns) != len(names):
+            raise outdated_view(view.name)
+        return rows._replace(columns=with_names(rows.columns, names))
     all_nodes = list(nodes_of_view(view, unit.relations))
     follows_session = any(depends_on_session(one, unit) for one in below)
     needs_source = follows_session or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))

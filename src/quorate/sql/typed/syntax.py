@@ -217,7 +217,7 @@ class Reader:
         self.take("pg_catalog .", '"pg_catalog" .')
         has_schema = self.peek() == "."
         spelled = self.table_name()
-        if has_schema and spelled in _TYPES and spelled not in ("citext", "hstore"):
+        if has_schema and _TYPES.get(spelled, "text") not in ("text", "citext", "hstore"):  # text can hold any label
             raise unsupported(f"the type public.{spelled}, which has the name of a built-in one,", "rename it")
         if REFUSED_TYPES.fullmatch(spelled):
             raise needs_postgresql(f"the type {spelled}")

@@ -420,7 +420,7 @@ class TermParser(Reader, ABC):
         return part, self.expression()
 
     def _named(self) -> Term:
-        has_schema = self.peek() == self.peek(3) == "."
+        has_schema = self.peek() == self.peek(3) == "." and self.word in ("public", '"public"')
         table, name = "", self.name()
         while self.take("."):
             if self.take("*"):

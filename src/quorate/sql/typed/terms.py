@@ -14,8 +14,19 @@ from quorate.sql.typed.fast.natives import plain
 from quorate.sql.typed.fast.terms import with_fast_form
 from quorate.sql.typed.key_lookups import key_lookups
 from quorate.sql.typed.late_terms import delayed, late_terms, needs_protection
+from quorate.sql.typed.name_values import cast_to_name, with_literals_as_names
 from quorate.sql.typed.nodes import Operation, Term
-from quorate.sql.typed.operands import ASCII, ASCII_NAMES, BYTEWISE, Value, coerced, common_name, comparable, unified
+from quorate.sql.typed.operands import (
+    ASCII,
+    ASCII_NAMES,
+    BYTEWISE,
+    NAME,
+    Value,
+    coerced,
+    common_name,
+    comparable,
+    unified,
+)
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
 from quorate.sql.typed.syntax import literal, missing_type, unsupported
@@ -197,10 +208,8 @@ def _cast(term: nodes.Cast, scope: Scope) -> Value:
         announced=term.announced or target,
         table_column=None,
     )
-    if term.announced == SqlType("name") and not scope.unit.is_stored:
-        short = coerced(result, term.announced, "explicit").sql
-        if short != result.sql:
-            result = result.renamed(short)._replace(name=name, announced=term.announced)
+    if term.announced in (NAME, NAME.array):
+        return cast_to_name(term, value, result, is_stored=scope.unit.is_stored)
     return result if collation == value.collation else with_checked_labels(term, result, scope.unit)
 
 
@@ -352,7 +361,8 @@ def _compared(rows: Sequence[Sequence[Value]], operator: str, scope: Scope) -> l
         check_labels(column, scope.unit)
         if operator in ("<", "<=", ">", ">=") and column[0].type.name == "hstore":  # although it can be sorted
             raise sql_error("42883", f"operator does not exist: hstore {operator} hstore")
-    return list(zip(*(comparable(column, operator) for column in zip(*rows, strict=True)), strict=True))
+    columns = (with_literals_as_names(one, is_stored=scope.unit.is_stored) for one in zip(*rows, strict=True))
+    return list(zip(*(comparable(column, operator) for column in columns), strict=True))
 
 
 def _row(texts: Sequence[str]) -> str:
@@ -410,7 +420,11 @@ def _membership(rows: list[list[Value]], scope: Scope) -> Value:
 def _listed_constants(array: Term) -> list[Term]:
     """Return the items of ARRAY[...], which is how PostgreSQL prints IN; none for any other array."""
     if isinstance(array, nodes.Cast) and array.type.is_array:
-        return [nodes.Cast(one, array.type.element, array.name) for one in _listed_constants(array.term)]
+        announced = array.announced and array.announced.element
+        return [
+            nodes.Cast(one, array.type.element, array.name, announced=announced)
+            for one in _listed_constants(array.term)
+        ]
     items = array.operands if isinstance(array, Operation) and array.name == "array" else []
     for item in items:
         inner = item
@@ -425,7 +439,8 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     left, array = _fields(term.left, scope), None
     is_membership = term.is_membership
     if is_membership and (items := _listed_constants(term.right)):  # a check or an index cannot have a subquery
-        if left[0].type.name == "citext":  # literals in an array do not take the type of the other side
+        # Literals in an array do not take the type of the other side.
+        if left[0].type.name == "citext" or (NAME in (left[0].type, left[0].announced) and not scope.unit.is_stored):
             items = [nodes.Cast(one, scope.value(term.right).type.element) for one in items]
         found = _membership([_fields(one, scope) for one in (term.left, *items)], scope)
         return Value(f"(NOT {found.sql})", BOOL) if term.is_all else found
@@ -438,6 +453,9 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()
         check_labels([left[0]._replace(sql="NULL", type=left[0].type.array), array], scope.unit)
+        if array.type == UNKNOWN and left[0].announced == NAME and not scope.unit.is_stored:
+            array = coerced(array, NAME.array)
+            left = [left[0]._replace(collation=ASCII)]
         if array.type == UNKNOWN:
             if left[0].collation:
                 array.note_use(left[0].type.array, left[0].collation)

@@ -10,8 +10,8 @@ from sqlalchemy.engine.reflection import cache
 
 from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older import descriptions
-from quorate.sql.typed.connection_functions import table_of_ids
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.identities import table_of_ids
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sqlcore import folded

@@ -18,6 +18,7 @@ from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.operands import BYTEWISE, Value, coerced, is_convertible
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import TypedColumn
+from quorate.sql.typed.routines.built_in_names import refuse_built_in
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
@@ -152,6 +153,8 @@ class FunctionCalls:
             return Value(f"{DEPTH}({', '.join(one.sql for one in given)})", INT4)
         self.is_used = True
         function = self._functions[folded(call.name)]
+        declared = [one.enum or ("varchar" if one.is_varchar else one.type.name) for one in function.arguments]
+        refuse_built_in(call, [one.type.name for one in given], declared)
         # A function takes the collation of its arguments. That is passed before them.
         collation = next((one.collation for one in given if one.collation in BYTEWISE), "")
         texts = [literal(collation), *(one.sql for one in self._arguments(function, given, scope))]

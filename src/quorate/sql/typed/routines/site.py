@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sql.typed.connection_functions import ConnectionFunctions, table_of_ids
+from quorate.sql.typed.connection_functions import ConnectionFunctions
 from quorate.sql.typed.plain_statements import PlainStatement, plain_statements
 from quorate.sql.typed.prepared import Parsed, TypedSchema
 from quorate.sql.typed.relations import TypedColumn
@@ -17,6 +17,7 @@ from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.schema.identities import table_of_ids
 from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed.loose_names import misspelled
 from quorate.sql.typed.routines import trigger_definitions
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema import identities
@@ -15,9 +16,11 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, find_index, relabel_index
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.native_changes import drop_field, rename_column, rename_table
+from quorate.sql.typed.schema.new_values import NewValues
 from quorate.sql.typed.schema.resolution import (
     column_in,
     has_key,
+    refuse_keyword_columns,
     with_column,
     with_compiled_values,
     with_constraint,
@@ -35,7 +38,6 @@ from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_id
 from quorate.sql.typed.schema.texts import columns_of, mentioned, renamed
 from quorate.sql.typed.schema.views import (
     drop_users,
-    refuse_constant_class,
     refuse_dependent,
     refuse_materialized_users,
     rename_in_sources,
@@ -57,12 +59,20 @@ class Alteration:
         self._editor, self._name = editor, editor.find(name, "table", "virtual").name
         # The folded names of converted columns, each with the column that has its earlier values.
         self._copies: dict[str, str] = {}
-        # Those in the default of each added column.
-        self._sequence_calls: list[set[str]] = []
+        # See `new_values.py`. The constraints wait for those values.
+        self._new_values = NewValues(editor, self._name)
+        self._waiting_constraints: list[ConstraintDefinition] = []
 
     @property
     def _table(self) -> TableDefinition:
         return self._editor.find(self._name)
+
+    def _check_spelling(self, name: str) -> str:
+        """Return the name of a column, unless a strict session has written it in another case."""
+        column = self._table.column(name) if self._editor.site.is_strict else None
+        if column is not None and column.is_typed and column.name != name:
+            raise misspelled("column", name, column.name)
+        return name
 
     def run(self, parser: DefinitionParser) -> None:
         """Read and run one action."""
@@ -74,6 +84,8 @@ class Alteration:
             self._add(parser)
         elif word := parser.take("drop constraint", "drop column", "drop"):
             may_lack, name, cascades = parser.take("if exists"), parser.name(), parser.cascades()
+            if word != "drop constraint":
+                self._check_spelling(name)
             parts = self._table.constraints if word == "drop constraint" else self._table.columns
             if not may_lack or any(folded(one.name) == folded(name) for one in parts):
                 (self._drop_constraint if word == "drop constraint" else self.drop_column)(name, cascades=cascades)
@@ -89,7 +101,7 @@ class Alteration:
                 raise sql_error("42809", f'constraint "{name}" is not a foreign key')
             self.relabel(name, **parser.timing())
         elif parser.take("alter column", "alter"):
-            self._alter_column(parser, column_in(self._table, parser.name()))
+            self._alter_column(parser, column_in(self._table, self._check_spelling(parser.name())))
         elif parser.has("set schema"):
             raise needs_postgresql("SET SCHEMA", "a database has only the schema public")
         elif not parser.maybe_tuning():
@@ -103,21 +115,16 @@ class Alteration:
         if not parser.maybe_constraint():
             _, may_exist, column = parser.take("column"), parser.take("if not exists"), parser.column()
             if may_exist and self._table.column(column.name):
-                return
-            self._check_order(column)
-            keys = [one for one in parser.constraints if one.kind == "primary key"]
-            self._add_column(column, keys)
-            parser.constraints = [one for one in parser.constraints if one not in keys]
-        for constraint in parser.constraints:
-            self._add_constraint(constraint)
-
-    def _check_order(self, column: ColumnDefinition) -> None:
-        """PostgreSQL fills all new columns row by row, and this fills one column after the other."""
-        words = {"nextval"} if column.identity else set(DefinitionParser(column.default).words)
-        self._sequence_calls.append(words & {"nextval", "currval", "lastval"})
-        calls = [one for one in self._sequence_calls if one]
-        if len(calls) > 1 and {"nextval"} < set().union(*calls) and self._editor.has_row(self._name, skipped=1):
-            raise unsupported("adding columns with both nextval and currval", "fill the second one with UPDATE")
+                parser.constraints.clear()
+            else:
+                keys = [one for one in parser.constraints if one.kind == "primary key"]
+                self._add_column(column, keys)
+                parser.constraints = [one for one in parser.constraints if one not in keys]
+        self._waiting_constraints += parser.constraints
+        if not (self._new_values.is_waiting and parser.has(", add")):
+            self._new_values.fill()
+            while self._waiting_constraints:
+                self._add_constraint(self._waiting_constraints.pop(0))
 
     def _require_free(self, column: str) -> None:
         if found := self._table.column(column):
@@ -133,13 +140,15 @@ class Alteration:
         for key in keys:
             table = with_constraint(editor, table, key)
         if keys or column.identity or column.generated or not old.columns:
+            self._new_values.fill()
             rebuild(editor, table)
+            self._new_values.note_filled([column_in(self._table, column.name)])
             return
         if has_rows and not column.is_nullable and not column.default:
             raise self._has_nulls(column)
         editor.rewrite_table(table)
         if has_rows and is_volatile:
-            self._fill(column, column.stored.default)
+            self._new_values.add(column)
 
     def _fill(self, column: ColumnDefinition, value: str) -> None:
         self._editor.run(f"UPDATE OR ABORT {quoted(self._name)} SET {quoted(column.name)} = {value}")
@@ -157,6 +166,7 @@ class Alteration:
             if changed.type.name not in INTEGER_BITS and (column.identity == "serial" or not column.is_typed):
                 changed = replace(changed, identity="")
             using = parser.expression_text() if parser.take("using") else ""
+            refuse_keyword_columns(editor, using, self._table)
             if self._copies:
                 using = renamed(using, self._copies)
             self._keep_for_later_using(parser, column)
@@ -235,6 +245,11 @@ class Alteration:
         self._set_identity(replace(column, identity="", identity_options="", default=default))
         if sequence := identities.sequence_of(column):
             editor.define_sequence(f"ALTER SEQUENCE {sequence} OWNED BY {quoted(self._name)}.{quoted(column.name)}")
+
+    def drop_ids(self, key: ColumnDefinition) -> None:
+        """End the ids of a serial key that is the rowid, before DROP SEQUENCE."""
+        allow_drop(self._editor, identities.ids_name(self._table, key))
+        self._set_identity(replace(key, identity="", identity_options="", default=""))
 
     def _alter_identity(self, parser: DefinitionParser, column: ColumnDefinition) -> None:
         word = parser.expect("add", "drop identity if exists", "drop identity", "restart with", "restart", "set")
@@ -386,8 +401,7 @@ class Alteration:
         if what == "constraint":
             self.relabel(old, name=new)
             return
-        if what == "to":
-            refuse_constant_class(editor, old)
+        if what == "to" and not editor.site.is_strict:
             self._avoid_other_sequence(new)
         users = users_of(editor, self._name)
         if (table := editor.find(self._name, "table", "virtual")).kind == "table":
@@ -397,7 +411,7 @@ class Alteration:
         else:
             if old == new or folded(old) != folded(new):
                 self._require_free(new)
-            rename_column(editor, self._name, column_in(table, old).name, new)
+            rename_column(editor, self._name, column_in(table, self._check_spelling(old)).name, new)
         rename_in_sources(editor, users, table, old, new)
         if what == "to":
             rename_owner(editor, (old,), (new,))

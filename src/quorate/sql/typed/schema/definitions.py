@@ -11,6 +11,7 @@ from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.routines import function_definitions, trigger_definitions
 from quorate.sql.typed.schema import indexes, named, tables, views
 from quorate.sql.typed.schema.alterations import Alteration
+from quorate.sql.typed.schema.class_renames import follow_rename
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.materialized_views import (
@@ -21,8 +22,6 @@ from quorate.sql.typed.schema.materialized_views import (
 )
 from quorate.sql.typed.schema.namesakes import refuse_namesakes
 from quorate.sql.typed.schema.resolution import column_in, with_column
-from quorate.sql.typed.schema.sequence_owners import nextval_places, sequence_users, views_with_sequences
-from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
 from quorate.sql.typed.syntax import unsupported
@@ -39,7 +38,7 @@ _OF_ROUTINES: Final = {
 }
 
 
-def run_definition(site: DefinitionSite, text: str, *, heeds_case: bool) -> None:
+def run_definition(site: DefinitionSite, text: str) -> None:
     """Run one statement. After an error, the caller rolls back to its savepoint."""
     parser = DefinitionParser(text)
     if parser.has("create virtual table"):
@@ -52,12 +51,13 @@ def run_definition(site: DefinitionSite, text: str, *, heeds_case: bool) -> None
     had_snapshot = site.driver.tx is not None and site.driver.tx.has_snapshot
     editor = Editor(site, text)
     verb = parser.expect(*runners)
-    refuse_namesakes(editor, text, heeds_case=heeds_case)
+    refuse_namesakes(editor, text, heeds_case=site.is_strict)
     with function_definitions.keeping_bound_names(editor, parser.words):
         runners[verb](editor, parser)
     parser.expect_end()
     if verb == "set constraints":  # as in PostgreSQL, the snapshot begins with the first query
         editor.tx.has_snapshot = had_snapshot
+    follow_rename(editor, text)
     if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger
         indexes.remove_lookups_from_triggers(editor)
 
@@ -139,7 +139,7 @@ def _alter(editor: Editor, parser: DefinitionParser) -> None:
 def _rename_sequence(editor: Editor, old: str, new: str, *, may_lack: bool) -> None:
     """After they have renamed a table, migration tools rename its sequence with ALTER TABLE too."""
     try:
-        editor.site.define(f"ALTER SEQUENCE {quoted(old)} RENAME TO {quoted(new)}")
+        editor.define_sequence(f"ALTER SEQUENCE {quoted(old)} RENAME TO {quoted(new)}")
     except sqlite3.ProgrammingError as error:
         if getattr(error, "sqlstate", "") != "42P01":
             raise
@@ -180,22 +180,6 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         for name in names:
             _drop_one(editor, kind, name, cascades=cascades)
-
-
-def drop_sequence_users(editor: Editor, sequence: str) -> None:
-    """Finish DROP SEQUENCE with CASCADE."""
-    for table, column in sequence_users(editor.catalog, sequence):
-        if column.identity not in ("", "serial"):
-            raise sql_error("2BP01", f'cannot drop sequence {sequence} because the column "{column.name}" requires it')
-        if nextval_places(column.default, sequence, is_bound=True):
-            editor.lock(table.name)
-            Alteration(editor, table.name).set_default(replace(column, identity=""), "")
-    entries = views_with_sequences(editor.catalog)
-    names = [one.name for one in entries if nextval_places(read_view(one.sql).query, sequence, is_bound=True)]
-    views.drop_views(editor, names, cascades=True)
-    for function in editor.catalog.routines.functions.values():
-        if any(nextval_places(one, sequence, is_bound=True) for one in function.bound_texts):
-            raise unsupported(f"dropping a sequence that the function {function.name} uses", "drop that first")
 
 
 def _existing(editor: Editor, kind: str, names: list[str], table: str) -> set[str]:

@@ -55,6 +55,11 @@ class DefinitionSite(Protocol):
         ...
 
     @property
+    def is_strict(self) -> bool:
+        """False under the released engine names, whose programs may rely on what PostgreSQL refuses."""
+        ...
+
+    @property
     def time_zone(self) -> str:
         """That of the session; empty for UTC."""
         ...

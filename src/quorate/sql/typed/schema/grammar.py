@@ -94,7 +94,9 @@ class DefinitionParser(Parser):
         if "serial" in self.words[start] and not enum:
             column = replace(column, identity="serial", is_nullable=False)
         column = replace(column, is_varchar=not kind.modifiers and self.words[start] in ("varchar", "character"))
-        return replace(column, type=kind, enum=enum, labels=(), collation=self._column_collation(), is_typed=True)
+        is_name = self.words[self.place - 1] in ("name", '"name"') and self.words[start] != "public"
+        collation = self._column_collation() or (DECLARED_C if is_name else "")
+        return replace(column, type=kind, enum=enum, labels=(), collation=collation, is_typed=True)
 
     def with_generation(self, column: ColumnDefinition) -> ColumnDefinition:
         """Read GENERATED."""

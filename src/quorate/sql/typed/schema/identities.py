@@ -6,13 +6,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.sql.typed import sequences
+from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import IdsChange, all_sequences
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sql.typed.syntax import Reader, literal, unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
 
@@ -39,7 +40,50 @@ def sequence_of(column: ColumnDefinition) -> str:
 
 def ids_name(table: TableDefinition, key: ColumnDefinition) -> str:
     """Return the name that the ids of a rowid have as a sequence."""
-    return chosen_name(table.name, [key.name], "seq")
+    return key.ids_name or chosen_name(table.name, [key.name], "seq")
+
+
+def with_ids_name(table: TableDefinition, key: ColumnDefinition, name: str) -> ColumnDefinition:
+    """Return a rowid whose ids have a name."""
+    key = replace(key, ids_name="")
+    return key if ids_name(table, key) == name else replace(key, ids_name=name)
+
+
+def tables_with_ids(catalog: Catalog, sequence: str) -> list[str]:
+    """Return the tables whose ids have a name, in the order of the schema."""
+    # Only a name near the limit of 63 bytes can lack the end of its table's.
+    length = 14 if len(sequence.encode()) >= 60 else None
+    entries = [one for one in catalog.entries if one.kind == "table" and sequence.startswith(one.name[:length])]
+    names = dict.fromkeys(one.name for one in entries + catalog.mentioning("ids_name", "table"))
+    tables = filter(None, map(catalog.describe, names))
+    return [table.name for table in tables if (key := rowid_column(table)) and ids_name(table, key) == sequence]
+
+
+def table_of_ids(catalog: Catalog, sequence: str, *, expected: str = "") -> str | None:
+    """Return the table whose generated ids PostgreSQL would take from a sequence.
+
+    One name can fit several tables that f88801c7 has made. That release took the first one in the alphabet, and
+    PostgreSQL takes the oldest. The name is refused unless both agree, with each other and with `expected`.
+    """
+    found = tables_with_ids(catalog, sequence)
+    if len(found) > 1 and (found[0] != min(found) or expected not in ("", found[0])):
+        what = f'the sequence "{sequence}", whose name fits both "{found[0]}" and "{found[1]}",'
+        raise unsupported(what, "rename one of the tables")
+    return found[0] if found else None
+
+
+def _free_name(editor: Editor, table: TableDefinition, column: ColumnDefinition) -> str:
+    """Return the name that PostgreSQL gives to a new sequence of a column."""
+    taken = set(map(folded, all_sequences(editor.query)))
+    while tables_with_ids(editor.catalog, name := chosen_name(table.name, [column.name], "seq", taken)):
+        taken.add(folded(name))
+    return name
+
+
+def rename_ids(editor: Editor, table: TableDefinition, name: str) -> None:
+    """Store the name of the ids of a locked table."""
+    if (key := rowid_column(table)) and (renamed := with_ids_name(table, key, name)) != key:
+        editor.rewrite_table(with_column(table, renamed))
 
 
 def last_value(editor: Editor, column: ColumnDefinition) -> int:
@@ -121,6 +165,8 @@ def with_identities(editor: Editor, table: TableDefinition) -> TableDefinition:
             table = with_column(table, replace(column, identity=column.identity * is_key))
         elif column.identity:
             table = with_column(table, _with_source(editor, table, column, is_key=is_key))
+        elif column.ids_name:
+            table = with_column(table, replace(column, ids_name=""))
     key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
     if key is None or not key.is_typed:
         return table
@@ -133,7 +179,7 @@ def with_identities(editor: Editor, table: TableDefinition) -> TableDefinition:
 
 
 def _suits_rowid(editor: Editor, table: TableDefinition, column: ColumnDefinition) -> bool:
-    """Return whether the ids of rows, whose sequence is named after their table, can replace that of a key."""
+    """Return whether the ids of rows can replace the sequence of a key."""
     old = editor.catalog.describe(table.name)
     if old and old.primary_key == table.primary_key and column_in(old, column.name).identity:
         return not sequence_of(column)  # an existing key stays what it is
@@ -154,14 +200,16 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
         raise sql_error("42601", f'the column "{column.name}" has both a default and an identity')
     column = replace(column, is_nullable=False)
     if is_key and _PLAIN.fullmatch(column.identity_options) and _suits_rowid(editor, table, column):
+        old = editor.catalog.describe(table.name)
+        if not sequence_of(column) and (old is None or rowid_column(old) is None):
+            column = with_ids_name(table, column, _free_name(editor, table, column))
         drop_sequence(editor, column)
         return replace(column, default="", stored=replace(column.stored, declared="integer", default=""))
     if column.default:
         return column
     was_rowid = column.stored.declared == "integer"
     editor.lock()  # also for a temporary table, whose sequence needs a name that no other connection takes
-    taken = [*all_sequences(editor.query), chosen_name(table.name, [column.name], "seq") * was_rowid]
-    name = quoted(chosen_name(table.name, [column.name], "seq", {*map(folded, taken)}))
+    name = quoted(_free_name(editor, table, column))
     editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
     if was_rowid:
         last = last_id(editor, table.name)
@@ -170,4 +218,4 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
         else:
             sequences.move(editor.query, Reader(name).name(), last, is_called=True)
     column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))
-    return with_compiled_values(editor, table, column)
+    return with_compiled_values(editor, table, replace(column, ids_name=""))

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.function_definitions import drop_functions
@@ -20,7 +21,8 @@ from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, noted, type_places, with_note, with_words_replaced
 from quorate.sql.typed.schema.views import drop_views, recompile, refuse_dependent, users_of
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sql.typed.syntax import TYPE_NAMES, literal, unsupported
+from quorate.sql.typed.volatility import nodes_of_source
 from quorate.sqlcore import SchemaEntry, Tokens, quoted
 from quorate.sqlvalues import flattened, needs_postgresql, read_literal, sql_error
 
@@ -50,7 +52,7 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
     if kind == "type":
         if not parser.take("as enum"):
             raise needs_postgresql("a type that is not an enum, such as a range or composite type,")
-        _require_own_name(name)
+        _require_own_name(editor, name)
         values = [] if parser.take("( )") else parser.enclosed(parser.string)
     elif kind == "collation":
         collation_named(locale := _locale(parser))
@@ -67,9 +69,9 @@ def create_named(editor: Editor, parser: DefinitionParser, kind: str) -> None:
         _store(editor, kind, NamedDefinition(name, tuple(values)))
 
 
-def _require_own_name(name: str) -> None:
-    """In PostgreSQL too, its own types hide an enum. These names are free there."""
-    if name in ("blob", "clob", "datetime", "double", "nvarchar"):
+def _require_own_name(editor: Editor, name: str) -> None:
+    """Such a name always finds the built-in type. In PostgreSQL it may be free, or find the enum after `public.`."""
+    if editor.site.is_strict and name in TYPE_NAMES:
         raise unsupported(f"a second type with the name {name}, which is built in,", "choose another name")
 
 
@@ -135,7 +137,7 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
         if function := _function_with_type(editor, name):
             raise unsupported(f"renaming a type that the function {function} takes or returns", "drop that first")
         name = parser.name()
-        _require_own_name(name)
+        _require_own_name(editor, name)
     elif action == "rename value":
         place, _ = read_place(), parser.expect("to")
         _require_unused(editor, name, labels[place])
@@ -158,9 +160,14 @@ def alter_type(editor: Editor, parser: DefinitionParser) -> None:
             recompile(editor, [entry])
         except sqlite3.NotSupportedError:
             # A view whose * has other columns now cannot be compiled again. Its casts refuse the new labels.
-            words = DefinitionParser(read_view(entry.sql).query).words
-            if "*" not in words or "enum_range" in words:
+            query = read_view(entry.sql).query
+            if "*" not in DefinitionParser(query).words or _may_list_labels(query, name):
                 raise
+
+
+def _may_list_labels(query: str, enum: str) -> bool:
+    calls = (one for one in nodes_of_source(query) if isinstance(one, nodes.FunctionCall) and one.name == "enum_range")
+    return any(not isinstance(one, nodes.Cast) or one.name == enum for call in calls for one in call.arguments)
 
 
 def _orders_with(enum: NamedDefinition, place: int) -> tuple[float, ...]:

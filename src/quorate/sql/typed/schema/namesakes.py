@@ -1,15 +1,19 @@
-"""Refuses a definition that would take one object for another one, which PostgreSQL tells apart.
+"""Refuses a definition that would take one object for another one, which PostgreSQL tells apart."""
 
-Without IF EXISTS, IF NOT EXISTS or OR REPLACE, one of the two systems reports an error by itself.
-"""
+from collections.abc import Iterator
+from typing import Final
 
 from quorate.sql.typed.long_names import is_defined
+from quorate.sql.typed.loose_names import misspelled
+from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import Reader, require_spelling, unsupported
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sqlcore import folded
+
+_RELATIONS: Final = ("table", "unlogged table", "view", "materialized view", "index", "unique index")
 
 
 def refuse_namesakes(editor: Editor, text: str, *, heeds_case: bool) -> None:
@@ -20,8 +24,10 @@ def refuse_namesakes(editor: Editor, text: str, *, heeds_case: bool) -> None:
     verb = reader.take("create or replace", "create", "drop", "alter")
     if verb in ("drop", "alter") and "." in reader.words:
         _check_temporary(editor, Reader(text))
+    if heeds_case:
+        _require_spellings(editor.catalog, text)
     is_temporary = reader.take("temp", "temporary", "local temporary", "global temporary")
-    kind = reader.take("table", "unlogged table", "view", "materialized view", "index", "unique index")
+    kind = reader.take(*_RELATIONS)
     reader.take("concurrently")
     is_conditional = reader.take("if exists", "if not exists") or verb == "create or replace"
     if heeds_case and kind and verb.startswith("create") and _hides_catalog(reader):
@@ -48,21 +54,70 @@ def _hides_catalog(reader: Reader) -> bool:
 
 def _check_lengths(editor: Editor, reader: Reader) -> None:
     """An imported schema has the names as PostgreSQL has shortened them, while migrations spell them in full."""
+    catalog = editor.catalog
+    verb = reader.take("create or replace", "create", "drop", "alter")
+    names: set[str] | None = None
+    if reader.take(*_RELATIONS):
+        names = set(catalog.by_name)
+    table = None
     while reader.word:
+        if reader.take("if not exists", "if exists", "concurrently", "only", "public ."):
+            continue
         if not reader.is_name:
             reader.next()
             continue
         name = reader.name()
         short = shortened(name)
-        if short != name and is_defined(editor.catalog, short) and not is_defined(editor.catalog, name):
+        if short != name and _is_among(catalog, names, short) and not _is_among(catalog, names, name):
             raise unsupported(f'the name "{name}" for an object with its first 63 bytes', f'write "{short}"')
+        if names is not None and verb.startswith("create"):
+            return
+        if verb == "alter" and table is None and (table := catalog.describe(name)):
+            names = {folded(one.name) for one in table.columns} | {folded(one.name) for one in table.constraints}
+
+
+def _is_among(catalog: Catalog, names: set[str] | None, name: str) -> bool:
+    return is_defined(catalog, name) if names is None else folded(name) in names
+
+
+def _existing_relations(reader: Reader) -> Iterator[tuple[str, bool]]:
+    """Yield the relations that a definition looks up outside of queries, and whether each has `public.`."""
+
+    def read() -> tuple[str, bool]:
+        reader.take("only")
+        is_public = reader.has("public .") or reader.has('"public" .')
+        return reader.table_name(), is_public
+
+    verb = reader.take("create or replace", "comment on") or folded(reader.next())
+    kind = reader.take(*_RELATIONS, "trigger", "constraint trigger", "constraint")
+    if verb == "truncate" or (kind in _RELATIONS and not verb.startswith("create")):
+        reader.take("concurrently")
+        reader.take("if exists")
+        yield from reader.listed(read)
+    elif kind.endswith(("index", "trigger", "constraint")) and "on" in reader.words[reader.place :]:
+        reader.place = reader.words.index("on", reader.place) + 1
+        yield read()
+    while reader.word:
+        if not reader.take("references"):
+            reader.next()
+        elif reader.is_name:
+            yield read()
+
+
+def _require_spellings(catalog: Catalog, text: str) -> None:
+    """Raise an error if a definition would find a typed relation in another case."""
+    reader = Reader(text)
+    for name, _ in _existing_relations(reader):
+        found = catalog.describe(name) or catalog.index(name)
+        if found is not None and found.is_typed and found.name != name:
+            if "exists" in reader.words:  # PostgreSQL may skip the statement
+                require_spelling(name, found.name)
+            raise misspelled("relation", name, found.name)
 
 
 def _check_temporary(editor: Editor, reader: Reader) -> None:
-    while reader.word:
-        if not reader.take("public .", '"public" .'):
-            reader.next()
-        elif reader.is_name and folded(name := reader.name()) in editor.catalog.temporary_names:
+    for name, is_public in _existing_relations(reader):
+        if is_public and folded(name) in editor.catalog.temporary_names:
             raise unsupported(f'the name public.{name} beside a temporary "{name}"', "drop the temporary one first")
 
 

@@ -5,8 +5,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
+from quorate.sql.typed.loose_names import keyword_refusal
+from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
+from quorate.sql.typed.schema.class_constants import with_printed_classes
 from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, relation_of, type_check, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
@@ -15,6 +19,7 @@ from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinitio
 from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.terms import known_collation
+from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import Tokens, folded, messages, quoted
 from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
 
@@ -82,6 +87,7 @@ def with_compiled_values(editor: Editor, table: TableDefinition, column: ColumnD
     if column.default and column.generated:
         raise sql_error("42601", f'the column "{column.name}" has both a default and a generation expression')
     if column.default:
+        column = replace(column, default=with_printed_classes(column.default))
         default = compile_expression(
             column.default, Relation("", {}, enum_types={column.enum: column.labels}), target=typed_column(column)
         ).sql
@@ -127,6 +133,7 @@ def with_constraint(editor: Editor, table: TableDefinition, one: ConstraintDefin
             raise sql_error("42P07", f'relation "{one.name}" already exists')
         raise sql_error("42710", f'constraint "{one.name}" for relation "{table.name}" already exists')
     if one.check:
+        refuse_keyword_columns(editor, one.check, table)
         names = mentioned(one.check)
         one = with_compiled_check(
             table, replace(one, columns=tuple(c.name for c in table.columns if folded(c.name) in names))
@@ -140,6 +147,14 @@ def with_constraint(editor: Editor, table: TableDefinition, one: ConstraintDefin
     if one.index is None:
         one = replace(one, name=one.name or chosen_name(table.name, one.columns, one.kind, taken))
     return replace(table, constraints=(*table.constraints, one))
+
+
+def refuse_keyword_columns(editor: Editor, expression: str, table: TableDefinition) -> None:
+    """Raise an error in a strict session if a word such as `user` would find a column. See `loose_names.py`."""
+    if editor.site.is_strict and expression:
+        for node in walk(Parser(expression).expression()):
+            if isinstance(node, nodes.Reference) and node.is_keyword and table.column(node.column):
+                raise keyword_refusal(node.column)
 
 
 def with_compiled_check(table: TableDefinition, one: ConstraintDefinition) -> ConstraintDefinition:

@@ -14,7 +14,14 @@ from msgspec.structs import replace
 
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
-from quorate.sql.typed.schema.identities import alter_ids, ids_name, rowid_column, sequence_of
+from quorate.sql.typed.schema.identities import (
+    alter_ids,
+    ids_name,
+    rename_ids,
+    rowid_column,
+    sequence_of,
+    tables_with_ids,
+)
 from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.stored import read_view
@@ -88,6 +95,7 @@ class _StoredSequences:
 
     def __init__(self, editor: Editor) -> None:
         self._editor = editor
+        self.is_strict = editor.site.is_strict
 
     def read(self) -> dict[str, SequenceRow]:
         return all_sequences(self._editor.site.run)
@@ -106,17 +114,19 @@ class _StoredSequences:
 
 def run_sequence_definition(
     site: DefinitionSite, text: str, table_of: Callable[[str], str | None], separate_ids: Callable[[Editor, str], None]
-) -> list[str]:
-    """Like `define_sequence`, and keep owners and defaults current. Return the names that no longer exist.
+) -> dict[str, str]:
+    """Like `define_sequence`, and keep owners and defaults current.
 
-    For `separate_ids`, see `tables.py`.
+    Return the names that no longer exist, each with the new one or the empty text. For `separate_ids`, see `tables.py`.
     """
-    ended = []
+    ended = {}
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
     for change in define_sequence(_StoredSequences(Editor(site, text)), text, table_of, dropped):
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
-            if _needs_sequence(editor, change):
+            if change.new_name is not None and _stores_name(editor, editor.find(change.table)):
+                ended[_give_ids_name(editor, change.table, change.new_name)] = change.new_name
+            elif _needs_sequence(editor, change):
                 separate_ids(editor, change.table)
                 site.define(text)
             else:
@@ -127,7 +137,7 @@ def run_sequence_definition(
         if change.old_name != change.name:
             _set_cache_count(editor, change.old_name, 1)
             if change.old_name:
-                ended.append(change.old_name)
+                ended[change.old_name] = change.name
         before = _owners(editor.catalog)
         owner = before.get(change.old_name) or None
         if change.old_name and change.name not in ("", change.old_name):
@@ -155,12 +165,47 @@ def _needs_sequence(editor: Editor, change: IdsChange) -> bool:
     return change.is_irregular
 
 
+def _stores_name(editor: Editor, table: TableDefinition) -> bool:
+    """Return whether the name of the ids is independent of their table. Programs for f88801c7 expect it to follow."""
+    key = rowid_column(table)
+    return key is not None and (editor.site.is_strict or bool(key.ids_name))
+
+
+def _give_ids_name(editor: Editor, table_name: str, new: str) -> str:
+    """Run ALTER SEQUENCE with RENAME for a rowid, and return the old name."""
+    editor.lock(table_name)
+    editor.require_free(new)
+    if new in all_sequences(editor.query) or tables_with_ids(editor.catalog, new):
+        raise sql_error("42P07", f'relation "{new}" already exists')
+    table = editor.find(table_name)
+    if (key := rowid_column(table)) is None:
+        raise sql_error("42P01", f'the key of "{table.name}" no longer has a sequence')
+    old = ids_name(table, key)
+    rename_ids(editor, table, new)
+    _rename_in_defaults(editor, old, new, is_bound=True)
+    _rename_in_queries(editor, old, new)
+    return old
+
+
 def follow_ids(editor: Editor, old: TableDefinition, new: TableDefinition) -> None:
-    """Keep the defaults that use the ids of a table, which has a new name or a new name for its key."""
-    if (before := rowid_column(old)) and (after := rowid_column(new)):
-        name = ids_name(old, before)
-        if sequence_users(editor.catalog, name) and name not in all_sequences(editor.query):
-            _rename_in_defaults(editor, name, ids_name(new, after))
+    """Keep the users of the ids of a table, which has a new name or a new name for its key."""
+    if not ((before := rowid_column(old)) and (after := rowid_column(new))):
+        return
+    name = ids_name(old, before)
+    derived = ids_name(new, after)
+    if name == derived:
+        rename_ids(editor, new, name)  # the note may no longer need it
+        return
+    if name in all_sequences(editor.query):
+        return
+    if tables_with_ids(editor.catalog, name):  # see `table_of_ids`
+        return
+    if _stores_name(editor, old) or len(tables_with_ids(editor.catalog, derived)) > 1:
+        rename_ids(editor, new, name)
+        return
+    if sequence_users(editor.catalog, name):
+        _rename_in_defaults(editor, name, derived)
+    _rename_in_queries(editor, name, derived)
 
 
 def allow_drop(editor: Editor, sequence: str) -> None:

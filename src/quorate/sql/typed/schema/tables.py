@@ -19,7 +19,7 @@ from quorate.sql.typed.schema.native_changes import set_aside
 from quorate.sql.typed.schema.resolution import with_column, with_compiled_values, with_constraint, with_resolved_type
 from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
-from quorate.sql.typed.schema.views import compiled_query, drop_users, refuse_dependent, running_text
+from quorate.sql.typed.schema.views import check_new_query, compiled_query, drop_users, refuse_dependent, running_text
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, quoted
@@ -59,6 +59,7 @@ def create_table(editor: Editor, parser: DefinitionParser, *, is_temporary: bool
         editor.require_free(name, is_temporary=is_temporary)
         table = TableDefinition(name, columns=tuple(columns), stored=", ".join(options))
         if query:
+            check_new_query(editor, query)
             table = replace(table, columns=columns_for(editor, query, table.columns))
         add_table(editor, table, parser.constraints, "TEMP " if is_temporary else "")
         if query:

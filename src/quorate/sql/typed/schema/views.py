@@ -12,17 +12,26 @@ from msgspec.structs import replace
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.local_times import in_zone, with_literals_in
-from quorate.sql.typed.old_views import NESTED_JOINS, are_in_place, has_nested_using, is_misread, outdated_view
+from quorate.sql.typed.loose_names import loose_names_of, refuse_loose_names
+from quorate.sql.typed.old_views import (
+    CURRENT_PARSE,
+    NESTED_JOINS,
+    are_in_place,
+    has_nested_using,
+    is_misread,
+    needs_current_parse,
+    outdated_view,
+)
 from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.relations import Relation, TypedColumn
-from quorate.sql.typed.routines.bound_meanings import constant_classes
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.routines.variables import as_announced
+from quorate.sql.typed.schema.class_constants import with_printed_classes
 from quorate.sql.typed.schema.column_lists import with_column_lists
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
@@ -109,10 +118,20 @@ def _view_text(editor: Editor, view: TableDefinition) -> str:
     text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns), is_view=True)
     if has_nested_using(view.query):
         text = f"{NESTED_JOINS} {text}"
+    if needs_current_parse(view.query):
+        text = f"{CURRENT_PARSE} {text}"
     return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
 
 
+def check_new_query(editor: Editor, query: str) -> None:
+    """Check the names in the query of a definition, as those of any other statement are."""
+    if editor.site.is_strict:
+        refuse_loose_names(loose_names_of(_compiled(editor, query).unit))
+
+
 def _new_view_text(editor: Editor, view: TableDefinition) -> str:
+    view = replace(view, query=with_printed_classes(view.query))
+    check_new_query(editor, view.query)
     zone = editor.site.time_zone
     with with_literals_in(zone and literal(zone)):
         return editor.storable(_view_text(editor, view))
@@ -328,18 +347,6 @@ def refuse_materialized_users(editor: Editor, table: str, column: str = "") -> N
             raise unsupported(f"another type for a column that {_described(entry)} uses", "drop that view first")
         if entry.kind == "view":
             refuse_materialized_users(editor, entry.name)
-
-
-def refuse_constant_class(editor: Editor, table: str) -> None:
-    """Raise an error if a view has the name of a table as a regclass, which would not follow a rename."""
-    for entry in editor.catalog.mentioning("regclass", "view"):
-        is_note = entry.name.removeprefix(QUERY_PREFIX).startswith(INTERNAL)
-        if (
-            not is_note
-            and (view := read_view(entry.sql)).is_typed
-            and folded(table) in constant_classes(Fragment(view.query))
-        ):
-            raise unsupported(f"renaming a table that {_described(entry)} has as a regclass", "drop that view first")
 
 
 def follow_whole_rows(editor: Editor, name: str) -> None:

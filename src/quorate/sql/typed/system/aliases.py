@@ -43,6 +43,11 @@ def _stored_name(snapshot: CatalogSnapshot, name: str) -> str:
     return short
 
 
+@catalog_function("stored_names")
+def _stored_names(snapshot: CatalogSnapshot, array: str) -> str:
+    return dumped(mapped(partial(_stored_name, snapshot), json.loads(array)))
+
+
 def _name_parts(snapshot: CatalogSnapshot, text: str) -> list[str]:
     """Unlike in a statement, a part without quotes may have any character but a dot or a space."""
     if not re.fullmatch(rf"{_PART}(?:\.{_PART})*+", text):

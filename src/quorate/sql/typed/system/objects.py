@@ -101,7 +101,7 @@ def _system_relations() -> list[PgRelation]:
 @lru_cache(2048)
 def _sequence_of_ids(table: str, key: ColumnDefinition) -> SequenceRow:
     kind = key.type.name if key.is_typed else "int8"
-    return new_sequence(chosen_name(table, [key.name], "seq"), f"AS {kind} {key.identity_options}")
+    return new_sequence(key.ids_name or chosen_name(table, [key.name], "seq"), f"AS {kind} {key.identity_options}")
 
 
 def _lasting_key(relation: PgRelation) -> str:
