@@ -57,6 +57,14 @@ SAME = {
         "B UPDATE users SET v = 1 WHERE id = 2",
         "C UPDATE users SET code = 2 WHERE id = 1",
     ),
+    "an upsert does not keep a row that has lost the value during the wait": written(
+        READ_COMMITTED,
+        "users",
+        "A UPDATE users SET code = 7 WHERE id = 2",
+        "B INSERT INTO users (id, code) VALUES (6, 2) ON CONFLICT (code) DO UPDATE SET v = 1",
+        "A COMMIT",
+        "C UPDATE users SET v = 1 WHERE id = 2",
+    ),
     "a waiter for a parent does not stop the inserter of a child from updating it": written(
         READ_COMMITTED,
         "parents checked",

@@ -4,13 +4,17 @@ import random
 
 import pytest
 
+from quorate.sql.concurrent import commits
+from quorate.sql.concurrent.temporary_tables import TemporaryTables
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sqlcore import messages
 from tests.contract.interleavings.migrations import FUNCTION
 from tests.contract.interleavings.scenarios import READ_COMMITTED, REPEATABLE_READ, ROWS, Scenario, filled, interleaved
 from tests.contract.interleavings.test_interleavings import kinds_of
 from tests.searches import search
 from tests.sim.sql.small_limits import lower_limits
+from tests.sim.sql.test_planted_bugs import plant
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
@@ -70,7 +74,7 @@ class WithTemporary(Scenario):
         trigger = 'TRIGGER "Moving" AFTER INSERT ON moves FOR EACH ROW'
         if is_postgresql:
             return [*texts, FUNCTION("moved", MOVE), f"CREATE {trigger} EXECUTE FUNCTION moved()"]
-        return [*texts, f"CREATE TEMP {trigger} BEGIN {MOVE}; END"]
+        return ["BEGIN", *texts, f"CREATE TEMP {trigger} BEGIN {MOVE}; END", "COMMIT"]
 
 
 def generate(seed, dialect):
@@ -98,7 +102,7 @@ def compare(seeds, postgres, dialect, keyspace=""):
     return kinds_of([generate(seed, dialect) for seed in seeds], postgres, keyspace, dialect)
 
 
-@pytest.mark.parametrize("dialect", ["postgresql", "sqlite"])
+@pytest.mark.parametrize("dialect", search(["postgresql", "sqlite"], quick_count=1))
 @pytest.mark.parametrize("first", search(range(0, 600, 15), quick_count=1))
 def test_random_interleavings_differ_only_as_documented(postgres, monkeypatch, first, dialect):
     if first % 2:
@@ -106,3 +110,20 @@ def test_random_interleavings_differ_only_as_documented(postgres, monkeypatch, f
         lower_limits(monkeypatch)
         monkeypatch.setattr(messages, "ROW_COUNT_MAX", row_count_max)  # it also limits the search for rows in the way
     assert compare(range(first, first + 15), postgres, dialect, "shop" if first % 75 == 60 else "").count([]) >= 11
+
+
+# Each with a seed that finds it.
+BUGS = {
+    "orphans commit": (commits.check_temporary_keys, "tx.orphans.check(bool)", "pass", 16),
+    "a replay loses a mixed run": (TemporaryTables.begin_run, "self.has_changes = True", "pass", 16),
+    "a mixed run hides its orphans": (LockingStatement._try_run, "run.add_temporary_orphans", "id", 16),
+}
+
+
+@pytest.mark.parametrize("name", search(BUGS, quick_count=1))
+def test_the_generator_finds_a_planted_bug(postgres, monkeypatch, name):
+    *change, seed = BUGS[name]
+    compare([seed], postgres, "sqlite")
+    plant(monkeypatch, *change)
+    with pytest.raises(AssertionError, match="differs"):
+        compare([seed], postgres, "sqlite")

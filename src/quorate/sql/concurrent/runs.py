@@ -252,7 +252,12 @@ class StatementRun:
         return entries
 
     def remaining_rows(self, among: messages.Keys) -> messages.Keys:
-        """Return those of some keys whose rows the latest run has found, and that the shown version still has."""
+        """Return those of some keys whose rows the latest run has found, and that the shown version still has.
+
+        The rows of an upsert do not count. It needs one only if the next run finds it again.
+        """
+        upserted = {key for _, found in self.conflicts for key in found if key in among}
+        among = {key: mode for key, mode in among.items() if key not in upserted}
         engine, schema, keys = self._space.engine, self._space.planner.schema, dict[str, int]()
         for change in self.changes if among else ():
             table, old = schema.table(engine, change.table), change.old
