@@ -1,4 +1,4 @@
-"""Gives the columns of a locked table other types."""
+"""Gives the columns of a table other types. The caller locks it, unless a type only gets another label."""
 
 import sqlite3
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.identities import sequence_of, with_identities
 from quorate.sql.typed.schema.index_texts import index_statements
-from quorate.sql.typed.schema.indexes import add_index, drop_index
+from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import (
     column_in,
@@ -197,6 +197,9 @@ def convert(editor: Editor, table: TableDefinition, values: Mapping[str, str], *
             for one in indexes
             if index_statements(one, relation_of(old)) != index_statements(one, relation_of(table))
         ]
+    # A replay of other commits fills neither a copy nor the helpers of an index.
+    if is_copied or any(helpers_of(editor, one.name) for one in indexes):
+        editor.lock(table.name)
     zones = {one.name: zone_of_literals(one.sql) for one in editor.catalog.attached(table.name, "index")}
     for index in indexes:
         drop_index(editor, index.name)

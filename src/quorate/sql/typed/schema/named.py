@@ -87,14 +87,20 @@ def _locale(parser: DefinitionParser) -> str:
 
 
 def _columns(editor: Editor, kind: str, name: str) -> Iterator[tuple[str, ColumnDefinition]]:
-    """Lock and yield the tables that use a type, collation or extension, with each such column."""
+    """Like `_unlocked_columns`, and lock each table first."""
+    for table, column in _unlocked_columns(editor, kind, name):
+        editor.lock(table)
+        yield table, column
+
+
+def _unlocked_columns(editor: Editor, kind: str, name: str) -> Iterator[tuple[str, ColumnDefinition]]:
+    """Yield the tables that use a type, collation or extension, with each such column."""
     for table in [editor.find(one.name, "table", "virtual") for one in editor.catalog.mentioning(name, "table")]:
         for column in table.columns:
             if (
                 name
                 == {"type": column.enum, "collation": column.collation, "extension": column.type.element.name}[kind]
             ):
-                editor.lock(table.name)
                 yield table.name, column
 
 
@@ -122,7 +128,11 @@ def drop_named(editor: Editor, kind: str, name: str, *, cascades: bool) -> None:
 
 
 def alter_type(editor: Editor, parser: DefinitionParser) -> None:
-    """Run ALTER TYPE. Columns store the labels, so only RENAME VALUE changes rows."""
+    """Run ALTER TYPE. Columns store the labels, so only RENAME VALUE changes rows.
+
+    ADD VALUE locks no table. Each row that others write meanwhile is valid with the new labels too, and has the same
+    keys. So the branch can replay their commits, and their open transactions can commit after it.
+    """
     editor.lock()
     old = _remove(editor, "type", parser.table_name())
     name, labels, before, after = old.name, list(old.values), "", ""
@@ -257,7 +267,7 @@ def _rename_in_casts(editor: Editor, old: str, new: str) -> None:
 
 def _recompile_checks(editor: Editor, name: str) -> None:
     """Give all casts in the tables with an enum type its current labels, also the casts of other columns."""
-    for table_name in dict(_columns(editor, "type", name)):
+    for table_name in dict(_unlocked_columns(editor, "type", name)):
         table = editor.find(table_name)
         names = [
             column
@@ -272,7 +282,7 @@ def _recompile_checks(editor: Editor, name: str) -> None:
 
 def _change_columns(editor: Editor, new: NamedDefinition, before: str, after: str) -> None:
     """Give the columns of an enum type its new definition. A renamed label is given as two literals."""
-    for table_name, column in _columns(editor, "type", new.name):
+    for table_name, column in _unlocked_columns(editor, "type", new.name):
         table, using = editor.find(table_name), quoted(column.name)
         if before:
             using = (
