@@ -377,6 +377,8 @@ class ConnectionFunctions:
         value, is_called = position or (lowest_new_id(self._engine, Schema(self._engine).table(self._engine, table)), 1)
         if not position:
             value = max(value, self.routines.reserved_ids.get(table, 0) + 1)
+        if value >= 2**63:  # it cannot be stored, and the caller refuses it
+            return value
         last_row = self._engine.last_insert_rowid()
         sequences.set_last_id(self._run_here, table, value - (not is_called))
         self._engine.set_last_insert_rowid(last_row)

@@ -124,7 +124,9 @@ def move(run: Run, name: str, value: int, is_called: int) -> int | None:
 
 
 def exhausted(name: str) -> Exception:
-    """Return the error for a sequence without a next value."""
+    """Return the error for a sequence without a next value. The name is empty if it is unknown."""
+    if not name:
+        return sql_error("2200H", "nextval: reached the end of the sequence of a key")
     return sql_error("2200H", f'nextval: reached the end of sequence "{name}"')
 
 
