@@ -37,6 +37,8 @@ class UsedFunctions:
 
     called: set[str] = field(default_factory=set)
     replaced: set[str] = field(default_factory=set)
+    # The functions and views that were current when a query first used them.
+    queried: set[str] = field(default_factory=set)
     # From the snapshot to the latest schema that the transaction has learnt of.
     difference: SchemaDifference | None = None
     _compared_schema: bytes = b""

@@ -4,7 +4,7 @@ Each step may show a later version. If every new schema undid the earlier steps,
 a stream of definitions. So it goes on while the objects that the compiler may have looked at are the same. The
 statements inside its functions are compiled when they run, and check the schema by themselves.
 
-Above read committed the shown schema stays, and a write fails instead; see `outdated_definitions.py`.
+Above read committed the shown schema stays, and the statement fails instead; see `outdated_definitions.py`.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.databases.errors import not_serializable
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import written_tables
-from quorate.sql.typed.outdated_definitions import is_view_replaced, outdated_tables
+from quorate.sql.typed.outdated_definitions import has_other_query, is_view_replaced, outdated_tables
 from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.model import FUNCTION_PREFIX
@@ -49,19 +49,62 @@ class StatementDependencies:
         self._accepted_tag = schema.tag
 
     def begin(self, prepared: Prepared) -> None:
-        """Check a write against the definitions after its snapshot.
+        """Check a statement against the definitions after its snapshot.
 
         The request for the lock of a table tells of those. Views and functions have no locks, so they need a read.
         """
-        if self._fixed_transaction() is None or self._parsed.explanation:
+        tx = self._driver.tx
+        if tx is None or tx.level == READ_COMMITTED or self._parsed.explanation:
             return
         routines = prepared.routines
         if not isinstance(self._parsed.tree, nodes.Change) and not (routines and routines.has_several_steps):
+            self._check_query(tx, has_calls=routines is not None)
+            return
+        if self._fixed_transaction() is None:
             return
         # The statements inside a routine rely on the read of the outer one.
         enters_routine = routines is not None and self._parsed.bindings is None
         entries = map(self.schema.catalog.by_name.get, named_tables(self._parsed.tree))
         self.check_snapshot(reads_head=enters_routine or any(one and one.kind == "view" for one in entries))
+
+    def _check_query(self, tx: RowTransaction, *, has_calls: bool) -> None:
+        """Fail the first use of a view or function that was replaced after the snapshot.
+
+        Later uses keep the old one. In PostgreSQL, the replacement of a used view waits for the transaction, and that
+        of a function need not reach it.
+        """
+        names = self._queried_names(has_calls=has_calls) - tx.functions.queried
+        if not tx.has_snapshot:
+            tx.functions.queried |= names
+        elif names and self._fixed_transaction() is not None:
+            self._guarded(partial(self._require_unreplaced, tx, names))
+            tx.functions.queried |= names
+
+    def _queried_names(self, *, has_calls: bool) -> set[str]:
+        """Return the views and functions that a query uses, also through others."""
+        catalog = self.schema.catalog
+        functions = catalog.routines.functions
+        waiting = named_tables(self._parsed.tree)
+        if has_calls:
+            waiting.update(name for name in _names_in(self._parsed.text) if folded(name) in functions)
+        found: set[str] = set()
+        while waiting:
+            name = folded(waiting.pop())
+            entry = catalog.by_name.get(name)
+            if name not in found and (name in functions or (entry is not None and entry.kind == "view")):
+                found.add(name)
+                waiting.update(_names_behind(name, catalog))
+        return found
+
+    def _require_unreplaced(self, tx: RowTransaction, names: set[str]) -> None:
+        _compare_with_current(tx)
+        if (difference := tx.functions.difference) is None:
+            return
+        old = self.schema.catalog
+        new = Catalog(difference.new, old.hints)
+        for name in sorted(names):
+            if name in tx.functions.replaced or has_other_query(name, old, new):
+                raise not_serializable(f"another transaction has changed the definition of {name}")
 
     def _fixed_transaction(self) -> RowTransaction | None:
         """Return the transaction if it stays on the schema for which the statement was compiled."""
@@ -75,7 +118,9 @@ class StatementDependencies:
         tx = self._fixed_transaction()
         if tx is None or not (reads_head or tx.functions.difference):
             return
-        check = partial(self._require_current, tx, reads_head=reads_head)
+        self._guarded(partial(self._require_current, tx, reads_head=reads_head))
+
+    def _guarded(self, check: Callable[[], None]) -> None:
         if self._driver.is_running:
             check()
         else:

@@ -12,6 +12,7 @@ from quorate.sql.typed.effects import written_tables
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.schema.stored import read_view
 from quorate.sqlcore import Tokens
 from quorate.sqlvalues import SqlType
 
@@ -23,6 +24,17 @@ def is_view_replaced(name: str, old: Catalog, new: Catalog) -> bool:
     if before is None or before.kind != "view":
         return False
     return after is None or _spellings(before.sql) != _spellings(after.sql)
+
+
+def has_other_query(name: str, old: Catalog, new: Catalog) -> bool:
+    """Like `is_view_replaced`, but not for a view that was only compiled again, as for a new label."""
+    if not is_view_replaced(name, old, new):
+        return False
+    after = new.by_name.get(name)
+    if after is None or after.kind != "view":
+        return True
+    first, second = (read_view(one.sql) for one in (old.by_name[name], after))
+    return not first.is_typed or first.query != second.query or len(first.columns) != len(second.columns)
 
 
 def _spellings(definition: str) -> list[str]:
