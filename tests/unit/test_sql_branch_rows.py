@@ -1,12 +1,13 @@
 """After a definition, the writes of a transaction to other tables lock only their rows and values."""
 
 import sqlite3
+import tracemalloc
 
 import pytest
 
 from quorate.kernel import marks
 from quorate.sql import IntegrityError, LockTimeout
-from quorate.sql.concurrent import transaction
+from quorate.sql.concurrent import transaction, watched_changes
 from tests.unit.test_sql_bystanders import ADD, TRIGGER, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_large_writes import _smaller_limits  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
@@ -159,6 +160,28 @@ def test_the_lock_of_a_sequence_is_not_packed(typed, monkeypatch):
     one.execute("CREATE SEQUENCE numbers")
     one.execute(f"BEGIN; ALTER SEQUENCE numbers RESTART 5; {ADD}; SAVEPOINT s; {ADD_OTHER}; ROLLBACK TO s")
     assert column(one, "SELECT nextval('numbers')") == [5]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "definition", ["CREATE TABLE made (n int)", "ALTER TABLE late ADD m int; ALTER TABLE shops ADD m int"]
+)
+def test_its_deferred_orphans_take_little_memory(typed, monkeypatch, definition):
+    monkeypatch.setattr(watched_changes, "WATCHED_BYTES_MAX", -1)
+    one, *_ = typed
+    one.execute(f"{LATE}; INSERT INTO late SELECT generate_series(1, 5000), 1")
+    one.execute(f"BEGIN; {definition}; DELETE FROM shops WHERE id = 2; SAVEPOINT s")
+    tracemalloc.start()
+    try:
+        one.execute("DELETE FROM shops WHERE id = 1")
+        assert tracemalloc.get_traced_memory()[1] < 100 * 5000
+    finally:
+        tracemalloc.stop()
+    one.execute("UPDATE late SET id = 0 WHERE id = 1; SAVEPOINT t; INSERT INTO shops VALUES (1, 1)")
+    one.execute("SET CONSTRAINTS ALL IMMEDIATE; ROLLBACK TO t; DELETE FROM late WHERE id > 0")
+    with pytest.raises(IntegrityError):
+        one.execute("SET CONSTRAINTS ALL IMMEDIATE")
+    assert column(one, "ROLLBACK TO s; COMMIT; SELECT count(*) FROM late") == [5000]
 
 
 def test_or_rollback_ends_the_definition_too(site):

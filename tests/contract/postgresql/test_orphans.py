@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.concurrent import orphans, watched_changes
+from quorate.sql.concurrent import orphans, spooled, watched_changes
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
 from tests.searches import search
@@ -92,12 +92,14 @@ def compare(postgresql, mode, seeds):
 def test_old_orphans_neither_excuse_nor_fail_a_transaction(postgresql, monkeypatch, mode, first):
     if mode == "large migration":
         monkeypatch.setattr(watched_changes, "WATCHED_BYTES_MAX", 0)
+    if first % 20 == 0:
+        monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 0)
     compare(postgresql, mode, range(first, first + 10))
 
 
 BUGS = {
     "a statement relies on the count": (StatementRun._start, "space.check_references(", "bool("),
-    "an orphan is not remembered": (orphans.Orphans.checked, "self._add(rows)", "pass"),
+    "an orphan is not remembered": (orphans.Orphans.checked, "self.add(rows)", "pass"),
     "the orphans of the log are lost": (RowTransaction._end_log, "self.find_orphans_of_log()", "pass"),
 }
 

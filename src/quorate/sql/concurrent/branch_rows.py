@@ -129,8 +129,9 @@ class BranchRows:
         rows = self._replayed_orphans.remaining()
         if not (rows and space.has_foreign_keys):
             return
-        if not has_later_check or not (space.defers_all or all(one.key.is_deferrable for one in rows)):
-            raise not_serializable(f"another transaction has left a row of {rows[0].key.child} without its parent")
+        for row in rows:
+            if not has_later_check or not (space.defers_all or row.key.is_deferrable):
+                raise not_serializable(f"another transaction has left a row of {row.key.child} without its parent")
         marks.hit("sql: another commit left an orphan on a branch")
         self._orphans.add(rows)
 

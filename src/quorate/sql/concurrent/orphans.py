@@ -12,10 +12,11 @@ in use only for what this module cannot see: attached tables, and SQLite's own D
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 import apsw
 
+from quorate.sql.concurrent.orphan_lists import ChildSet, Orphan, OrphanList
 from quorate.sql.concurrent.watched_changes import WatchedChanges
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import broken_foreign_key
@@ -35,14 +36,6 @@ from quorate.sqlcore import (
 T = TypeVar("T")
 
 _VIOLATED: Final = 'SELECT DISTINCT "table", fkid FROM pragma_foreign_key_check'
-
-
-class Orphan(NamedTuple):
-    """A row that lacked its parent after some statement, with the schema of that time."""
-
-    schema: Schema
-    key: ForeignKey
-    identity: Values
 
 
 def orphans_query(engine: apsw.Connection, schema: Schema, key: ForeignKey) -> str:
@@ -82,11 +75,11 @@ class Orphans:
     """Those of one transaction."""
 
     def __init__(self, space: Workspace) -> None:
-        # It only grows or is replaced, so a savepoint needs no copy of it.
-        self.rows: list[Orphan] = []
+        # Only a rollback cuts it. Otherwise it grows or is replaced, so a savepoint needs no copy of it.
+        self.rows = OrphanList()
         self._space = space
         # The rows that were ever in doubt. If an update gives one a new identity, the doubt has to follow it.
-        self._followed: set[tuple[ForeignKey, Values]] = set()
+        self._followed = ChildSet()
 
     def add_from(self, schema: Schema, changes: Iterable[RowChange]) -> None:
         """Remember the orphans of some changes, which were made."""
@@ -104,18 +97,29 @@ class Orphans:
         if self.rows:
             self.add_from(schema, filter(is_moved, changes))
 
-    def remaining(self) -> list[Orphan]:
+    def remaining(self) -> OrphanList:
         """Return the rows that still lack their parents. Their tables must not have been altered."""
-        return [row for row in self.rows if _lacks_parent(self._space.engine, row)]
+        return OrphanList(row for row in self.rows if _lacks_parent(self._space.engine, row))
 
-    def add(self, rows: list[Orphan]) -> None:
+    def add(self, rows: Iterable[Orphan]) -> None:
         """Remember some orphans."""
-        self.rows += rows
-        self._followed.update((row.key, row.identity) for row in rows)
+        for row in rows:
+            self.rows.append(row)
+            self._followed.add(row.key, row.identity)
 
-    def _left_by(self, schema: Schema, changes: Iterable[RowChange]) -> list[Orphan]:
+    def _left_by(self, schema: Schema, changes: Iterable[RowChange]) -> Iterator[Orphan]:
+        doubtful = ChildSet()
+        for key, identity in self._children_of(schema, changes, doubtful):
+            if not doubtful.has(key, identity):
+                doubtful.add(key, identity)
+                if _lacks_parent(self._space.engine, row := Orphan(schema, key, identity)):
+                    yield row
+
+    def _children_of(
+        self, schema: Schema, changes: Iterable[RowChange], doubtful: ChildSet
+    ) -> Iterator[tuple[ForeignKey, Values]]:
+        """Yield the rows that some changes may have left without a parent. The caller adds each to `doubtful`."""
         engine = self._space.engine
-        doubtful: dict[tuple[ForeignKey, Values], None] = {}
         for change in changes:
             if change.is_lock or change.table.startswith("sqlite_"):
                 continue
@@ -124,15 +128,13 @@ class Orphans:
                 keys = [key for key, _ in added_references(table, change)]
                 new = identity_of(table, change.new_rowid, change.new)
                 if change.old is not None and (old := identity_of(table, change.old_rowid, change.old)) != new:
-                    keys += [key for key in table.references if (key, old) in doubtful or (key, old) in self._followed]
+                    keys += [key for key in table.references if doubtful.has(key, old) or self._followed.has(key, old)]
                 for key in keys:
-                    doubtful[key, new] = None
+                    yield key, new
             for key, values in removed_parents(table, change):
                 columns = ", ".join(schema.table(engine, key.child).identity)
                 for identity in engine.execute(f"SELECT {columns} {children_clause(key, schema.database)}", values):
-                    doubtful[key, identity] = None
-        rows = (Orphan(schema, key, identity) for key, identity in doubtful)
-        return [row for row in rows if _lacks_parent(engine, row)]
+                    yield key, identity
 
     # -- statements --------
 
@@ -171,10 +173,11 @@ class Orphans:
             if space.engine.in_transaction:
                 space.run("RELEASE checked")
 
-    def _listed(self, watch: _Watch) -> list[Orphan]:
-        rows = []
+    def _listed(self, watch: _Watch) -> OrphanList:
+        rows = OrphanList()
         for database, watched in watch.databases.items():
-            rows += self._left_by(self._space.schema_of(database), watched.changes)
+            for row in self._left_by(self._space.schema_of(database), watched.changes):
+                rows.append(row)
         return rows
 
     def _watched(self, write: Callable[[], T], watch: _Watch) -> T:
@@ -199,23 +202,28 @@ class Orphans:
         self._space.run("ROLLBACK TO checked")
         self._space.uncounted = self._space.engine.total_changes() - count
 
-    def _by_search(self, write: Callable[[], T], result: T, watch: _Watch, count: int) -> tuple[T, list[Orphan]]:
+    def _by_search(self, write: Callable[[], T], result: T, watch: _Watch, count: int) -> tuple[T, OrphanList]:
         """Search whole tables. If they have orphans, only the state before the write tells which ones are old."""
         keys = []
         for database, watched in watch.databases.items():
             schema = self._space.schema_of(database)
             keys += [(schema, key) for key in watched.keys(self._space.engine, schema)]
-        if not self._search(keys):
-            return result, []
+        if not any(self._search(keys)):
+            return result, OrphanList()
         self._undo(count)
-        old = set(self._search(keys))
+        old = ChildSet()
+        for schema, key, row in self._search(keys):
+            old.add(key, (schema.database, *row))
         result = write()
-        new = [found for found in self._search(keys) if found not in old]
-        return result, [Orphan(schema, key, row[: -len(key.child_columns)]) for schema, key, row in new]
+        new = OrphanList()
+        for schema, key, row in self._search(keys):
+            if not old.has(key, (schema.database, *row)):
+                new.append(Orphan(schema, key, row[: -len(key.child_columns)]))
+        return result, new
 
-    def _search(self, keys: Iterable[tuple[Schema, ForeignKey]]) -> list[tuple[Schema, ForeignKey, Values]]:
+    def _search(self, keys: Iterable[tuple[Schema, ForeignKey]]) -> Iterator[tuple[Schema, ForeignKey, Values]]:
         engine = self._space.engine
-        return [(*pair, row) for pair in keys for row in engine.execute(orphans_query(engine, *pair))]
+        return ((*pair, row) for pair in keys for row in engine.execute(orphans_query(engine, *pair)))
 
     # -- the end --------
 
@@ -240,9 +248,9 @@ class Orphans:
             for name, entry in schema.entries.items():
                 if schema.stored_table(name) and (entry.name == child or earlier.entries.get(name) != entry):
                     for key in filter(is_due, schema.table(engine, entry.name).references):
-                        if self._search([(schema, key)]):
+                        if any(self._search([(schema, key)])):
                             raise broken_foreign_key(key)
-        self.rows = [row for row in self.rows if not is_due(row.key)]
+        self.rows = OrphanList(row for row in self.rows if not is_due(row.key))
 
     def check_all_tables(self, *, with_deferred: bool) -> None:
         """Raise IntegrityError for any orphan, including those that no statement has shown."""

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.sql.concurrent import spooled
 from quorate.sql.concurrent.spooled import SpooledList
-from quorate.sqlcore import Values, messages
+from quorate.sqlcore import Values, messages, temporary_failure
 
 T = TypeVar("T", bound=Hashable)
 _Entry: TypeAlias = tuple[int, Values | None, Values | None]
@@ -58,42 +58,56 @@ def joined(earlier: CollectedRows, rows: CollectedRows) -> CollectedRows:
     return earlier
 
 
-class RowsByNumber:
-    """A mapping from integers, such as rowids, to rows."""
+class SpooledBytes:
+    """A mapping from integers or bytes to bytes."""
 
     def __init__(self) -> None:
-        self._latest: dict[int, bytes] = {}
+        self._latest: dict[int | bytes, bytes] = {}
         self._latest_bytes = 0
         # A private database in a temporary file.
         self._earlier: apsw.Connection | None = None
 
-    def __setitem__(self, number: int, row: Values) -> None:
+    def put(self, key: int | bytes, data: bytes) -> None:
+        """Add or replace an entry."""
         if self._latest_bytes > spooled.MEMORY_BYTES_MAX:
             self._store_latest()
-        data = self._latest[number] = messages.encode(row)
+        self._latest[key] = data
         self._latest_bytes += spooled.KEY_BYTES + len(data)
+        if isinstance(key, bytes):
+            self._latest_bytes += len(key)
 
-    def __getitem__(self, number: int) -> Values:
-        if (data := self._find(number)) is None:
-            raise KeyError(number)
-        return _ROW.decode(data)
-
-    def __contains__(self, number: int) -> bool:
-        return self._find(number) is not None
-
-    def _find(self, number: int) -> bytes | None:
-        data = self._latest.get(number)
+    def find(self, key: int | bytes) -> bytes | None:
+        """Return the value of a key, if it has one."""
+        data = self._latest.get(key)
         if data is None and self._earlier is not None:
-            data = self._earlier.execute("SELECT data FROM stored WHERE number = ?", (number,)).get
+            data = self._earlier.execute("SELECT data FROM stored WHERE key = ?", (key,)).get
         return data
 
     def _store_latest(self) -> None:
         if self._earlier is None:
             self._earlier = apsw.Connection("")
-            self._earlier.execute("BEGIN; CREATE TABLE stored (number INTEGER PRIMARY KEY, data)")
-        self._earlier.executemany("REPLACE INTO stored VALUES (?, ?)", self._latest.items())
+            self._earlier.execute("BEGIN; CREATE TABLE stored (key PRIMARY KEY, data) WITHOUT ROWID")
+        try:
+            self._earlier.executemany("REPLACE INTO stored VALUES (?, ?)", self._latest.items())
+        except (apsw.FullError, apsw.IOError) as cause:
+            raise temporary_failure(cause) from cause
         self._latest = {}
         self._latest_bytes = 0
+
+
+class RowsByNumber(SpooledBytes):
+    """A mapping from integers, such as rowids, to rows."""
+
+    def __setitem__(self, number: int, row: Values) -> None:
+        self.put(number, messages.encode(row))
+
+    def __getitem__(self, number: int) -> Values:
+        if (data := self.find(number)) is None:
+            raise KeyError(number)
+        return _ROW.decode(data)
+
+    def __contains__(self, number: int) -> bool:
+        return self.find(number) is not None
 
 
 class TaggedRows(SpooledList[_Entry], Generic[T]):

@@ -14,6 +14,7 @@ from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
+from quorate.sql.concurrent.orphan_lists import OrphanList
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.read_locks import UnlockedReads
@@ -302,7 +303,7 @@ class RowTransaction:
     def find_orphans_of_log(self) -> None:
         """Replace the `orphans` of stored tables with those that the log leaves on the shown version."""
         space = self.space
-        self.orphans.rows = [row for row in self.orphans.rows if row.schema.database == "temp"]
+        self.orphans.rows = OrphanList(row for row in self.orphans.rows if row.schema.database == "temp")
         if space.log and space.has_foreign_keys and broken_reference(space.engine, space.schema, space.log):
             self.orphans.add_from(space.schema, space.log)
 
@@ -469,8 +470,8 @@ class RowTransaction:
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
         if savepoint.had_log and (self.branch is not None or (self.has_turn and number < 0)):
             self._resume_log()
-        rows, count = savepoint.orphans
-        self.orphans.rows = rows[:count]
+        self.orphans.rows, count = savepoint.orphans
+        self.orphans.rows.cut(count)
         if savepoint.had_log and self.writes_pages:
             self.find_orphans_of_log()
         if self.branch is not None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from quorate.sql.concurrent.orphans import Orphan
+from quorate.sql.concurrent.orphan_lists import OrphanList
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.stored_runs import StoredRun
 from quorate.sql.dbapi.results import SeenResult
@@ -21,7 +21,7 @@ class Savepoint:
     modes: Mapping[str, bool] = field(default_factory=dict)
     setting_count: int = 0
     # `Orphans.rows` and its length.
-    orphans: tuple[list[Orphan], int] = field(default_factory=lambda: ([], 0))
+    orphans: tuple[OrphanList, int] = field(default_factory=lambda: (OrphanList(), 0))
     defers_all: bool = False
     event_count: int = 0
     # Whether the log had all changes of stored tables.
