@@ -59,6 +59,7 @@ class RowKeys:
         self._schema = schema
         self._indexes: dict[str, list[UniqueIndex]] = {}
         self._key_columns: dict[str, list[ColumnFacts]] = {}
+        self._referable: dict[str, list[tuple[ColumnFacts, ...]]] = {}
         self._watched: dict[str, Callable[[Values], object]] = {}
 
     def unique_indexes(self, engine: apsw.Connection, table: TableFacts) -> list[UniqueIndex]:
@@ -82,6 +83,21 @@ class RowKeys:
             found += [column for one in self.unique_indexes(engine, table) if not one.query for column in one.columns]
             self._key_columns[table.name] = found
         return found
+
+    def add_referable(self, keys: messages.Keys, engine: apsw.Connection, table: TableFacts, row: Values) -> None:
+        """Add the keys of FOR UPDATE for the values to which no foreign key refers yet.
+
+        A migration may add the first one while the row is locked. The new children then have to wait.
+        """
+        if (found := self._referable.get(table.name)) is None:
+            unique = [one.columns for one in self.unique_indexes(engine, table) if _is_referable(one)]
+            primary = [column for column in table.columns if column.key_rank]
+            known = {key.parent_columns for key in table.referrers}
+            candidates = (tuple(sorted(columns)) for columns in (primary, *unique) if columns)
+            found = self._referable[table.name] = [one for one in candidates if one not in known]
+        for columns in found:
+            if None not in (values := picked(columns, row)):
+                _add_value(keys, table.name, columns, values, messages.LOCK)
 
     def _read_watched(self, engine: apsw.Connection, table: TableFacts) -> Callable[[Values], object]:
         """Return what picks the values whose change needs more keys than that of the row."""
@@ -179,6 +195,12 @@ class RowKeys:
         return now, later
 
 
+def _is_referable(index: UniqueIndex) -> bool:
+    """In a collation of the application all texts have one key, so FOR UPDATE of different rows would wait."""
+    collations = (column.collation for column in index.columns)
+    return not index.query and all(one in ("binary", "nocase", "rtrim") or one.startswith("pg_") for one in collations)
+
+
 def key_of_row(table: TableFacts, rowid: int, values: Values) -> str:
     """Return the key of a row."""
     columns = table.primary_key
@@ -194,14 +216,18 @@ def key_of_named_row(table: str, name: str) -> str:
 def add_referenced(keys: messages.Keys, references: Iterable[tuple[ForeignKey, Values]], mode: int) -> None:
     """Add the keys of values in parents."""
     for foreign_key, values in references:
-        columns, group = foreign_key.parent_columns, foreign_key.parent + messages.REFERENCES
-        first = columns[0]
-        if len(values) == 1 and type(values[0]) is int and "int" in first.declared_type:  # the same key, sooner
-            key = f"{group}\0[{first.place}]\0{values[0]}"
-        else:
-            text = _text(map(as_stored, columns, values), [one.collation for one in columns])
-            key = f"{group}\0{[one.place for one in columns]}\0{text}"
-        keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))
+        _add_value(keys, foreign_key.parent, foreign_key.parent_columns, values, mode)
+
+
+def _add_value(keys: messages.Keys, parent: str, columns: tuple[ColumnFacts, ...], values: Values, mode: int) -> None:
+    group = parent + messages.REFERENCES
+    first = columns[0]
+    if len(values) == 1 and type(values[0]) is int and "int" in first.declared_type:  # the same key, sooner
+        key = f"{group}\0[{first.place}]\0{values[0]}"
+    else:
+        text = _text(map(as_stored, columns, values), [one.collation for one in columns])
+        key = f"{group}\0{[one.place for one in columns]}\0{text}"
+    keys[group], keys[key] = messages.SHARE, max(mode, keys.get(key, 0))
 
 
 def merge(keys: messages.Keys, more: messages.Keys) -> None:

@@ -325,6 +325,8 @@ class StatementRun:
         if row_mode or not referenced:
             keys[key_of_row(table, entry.old_rowid, values)] = row_mode or messages.SHARE
         add_referenced(keys, referenced, reference_mode)
+        if reference_mode == messages.LOCK:
+            self._space.planner.keys.add_referable(keys, self._space.engine, table, values)
         return entry, keys
 
     def lock(self, number: int, identity: Values) -> bool:
