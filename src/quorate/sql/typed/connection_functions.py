@@ -17,6 +17,7 @@ from typing import Any, Final
 import apsw
 
 from quorate.kernel import SECOND
+from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.runs import UnloggableError
@@ -70,6 +71,21 @@ def _required(driver: Callable[[], Driver | None], what: str) -> Driver:
     if (found := driver()) is None:
         raise sql_error("0A000", f"{what} need a connection with an isolation level")
     return found
+
+
+def _ends_live_import(driver: Driver, name: str, value: int, is_called: int) -> bool:
+    """Return whether `setval` has the highest id of a written table, and its lock would stop others for long.
+
+    `loaddata` ends in this way. New ids are above all rows anyway, so the lock would only serve to give used ids again.
+    """
+    space = driver.space
+    if driver.tx is None or name not in space.log.tables or not space.engine.in_transaction:
+        return False
+    key = space.schema.table(space.engine, name).identity[0]
+    last_id = value if is_called else value - 1
+    if last_id != space.engine.execute(f"SELECT max({key}) FROM main.{quoted(name)}").get:
+        return False
+    return len(space.log) > commits.BRANCH_ROW_COUNT or bool(driver.tx.locks.busy_among({name: messages.WRITE}))
 
 
 def _user_of(session: Session) -> str:
@@ -369,6 +385,8 @@ class ConnectionFunctions:
         driver = self._driver()
         if driver is not None and not self._has_ids_alone(driver, table):
             driver.space.cached_ids.forget(table)
+            if position and _ends_live_import(driver, table, *position):
+                return position[0]
             # A transaction that has the whole table generates ids from its snapshot.
             needs_table = position or (driver.tx is not None and driver.tx.locks.held.get(table) == messages.WRITE)
             if needs_table or (number := self._apart.next_id(driver.tx, table)) is None:
