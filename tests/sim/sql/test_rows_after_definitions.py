@@ -50,6 +50,43 @@ def test_no_row_is_lost_or_left_without_its_parent(monkeypatch, seed, has_faults
         run_row_campaign(seed, monkeypatch, 100, has_faults, MigratingCampaign)
 
 
+def around_definition(work):
+    def run(self, sql, number):
+        moment = self.rng.choice(["before", "after", "", ""]) if sql.isolation else ""
+        if moment == "before":
+            sql.execute(f"CREATE TABLE made{number} (n)")
+        if moment and self.rng.random() < 0.15:
+            self.later(self.rng.uniform(0, 0.05), lambda: self.strike(self.rng.choice(self.hosts), "migration"))
+        work(self, sql, number)
+        if moment == "after":
+            sql.execute(f"CREATE TABLE made{number} (n)")
+        if moment and (branch := sql._driver.tx.branch):
+            branch.check_invariants()
+
+    return run
+
+
+class FixedCampaign(RowCampaign):
+    append = around_definition(RowCampaign.append)
+    transfer = around_definition(RowCampaign.transfer)
+    relate = around_definition(RowCampaign.relate)
+
+
+@pytest.mark.parametrize("seed", search(range(30), quick_count=0))
+def test_definitions_above_read_committed_cause_no_anomaly(monkeypatch, seed):
+    if seed % 4 == 3:
+        lower_limits(monkeypatch)
+    with marks.expect("sql: a branch locked what it had read"):
+        run_row_campaign(seed, monkeypatch, 100, True, FixedCampaign)
+
+
+@pytest.mark.soak
+def test_that_campaign_finds_reads_without_locks(monkeypatch):
+    plant(monkeypatch, Branch.keys_for, " | self._read_keys(text, parameters)", "")
+    with pytest.raises((AssertionError, ProgramFailed)):
+        [run_row_campaign(seed, monkeypatch, 100, True, FixedCampaign) for seed in range(10)]
+
+
 CREATE = "CREATE TABLE made (n)"
 ADOPT = "INSERT INTO child VALUES (1, 1)"
 REMOVE = "DELETE FROM t WHERE id = 1"

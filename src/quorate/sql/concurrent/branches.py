@@ -12,6 +12,9 @@ meanwhile, so the definition cannot commit in between.
 
 The later writes of a definition's transaction lock only rows in the other tables; see `branch_rows.py`.
 
+Above read committed, a replay must not change what the transaction has seen. So it repeats its earlier queries on the
+origin, and locks every table that it reads or writes until it ends. It then behaves as if it ran at its commit.
+
 If its locks were lost, it finds a commit without a log or a row of its own tables, and fails.
 """
 
@@ -99,6 +102,11 @@ def table_keys(
     return dict.fromkeys(keys, messages.WRITE)
 
 
+def keys_of_reads(tables: Iterable[str]) -> messages.Keys:
+    """Return what keeps some tables unchanged. As in PostgreSQL, sequences are not a part of a snapshot."""
+    return {name: messages.WRITE for name in tables if name != "quorate_sequences"}
+
+
 def _fills_new_table(origin: Schema, actions: Iterable[tuple[int, str, str]]) -> bool:
     filled = (name for action, name, _ in actions if action in (apsw.SQLITE_INSERT, apsw.SQLITE_CREATE_TABLE))
     return any(folded(name) not in origin.entries and not name.startswith("sqlite_") for name in filled)
@@ -158,6 +166,8 @@ class Branch:
         self.indexed: list[str] = []
         # Whether a table that it fills now could replace its source before the commit.
         self.may_rebuild = True
+        # Whether it is above read committed; see the module.
+        self.locks_reads = False
         self.rows = BranchRows(space, orphans)
         self._space, self._locks = space, locks
         # With the `Workspace.definition_count` for which it was made. A change of `owned` drops it.
@@ -198,7 +208,21 @@ class Branch:
         """Return what a statement has to lock if it runs without a log."""
         space = self._space
         with_sources = space.locks_sources and self.may_rebuild
-        return table_keys(space.engine, self.schema, text, parameters, with_reads=with_reads, with_sources=with_sources)
+        keys = table_keys(space.engine, self.schema, text, parameters, with_reads=with_reads, with_sources=with_sources)
+        return keys | self._read_keys(text, parameters)
+
+    def _read_keys(self, text: str, parameters: Any) -> messages.Keys:
+        if not (self.locks_reads and text):
+            return {}
+        tables = self.planner.reads_of(self._space.engine, text, parameters).tables
+        return keys_of_reads(filter(None, map(self.schema.stored_table, tables)))
+
+    def lock_nested_reads(self, text: str, parameters: Any) -> None:
+        """Handle a query from a function. It cannot replay now, so a commit before its lock fails it later."""
+        keys = self._read_keys(text, parameters)
+        if not keys.keys() <= self.owned.keys():
+            self._locks.ask_or_release(messages.LockRequest(keys=keys))
+            self.own(keys)
 
     def locks_sources_of(self, text: str, parameters: Any) -> bool:
         """Return whether a statement may be rebuilding a table, and so needs all rows of that."""
@@ -228,13 +252,18 @@ class Branch:
         if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
+        self.own(keys)
+
+    def own(self, keys: messages.Keys) -> None:
+        """Note locked tables, which no commit after the shown version may have changed."""
         if not keys.keys() <= self.owned.keys():
             self.owned = dict.fromkeys(keys, self.applied) | self.owned
             self._planner = None
 
     def release_tables(self, trail_count: int) -> None:
         """Give up what it has locked since one of its savepoints, after a rollback to that."""
-        self._locks.release(trail_count, WHOLE_DATABASE)
+        if not self.locks_reads:  # otherwise the application still knows what it has read
+            self._locks.release(trail_count, WHOLE_DATABASE)
         self.owned = {key: since for key, since in self.owned.items() if self._locks.held.get(key) == messages.WRITE}
         self._planner = None
         self.rows.cut(len(self._space.log))

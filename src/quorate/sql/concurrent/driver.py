@@ -265,7 +265,7 @@ class Driver:
         tx, space = self.tx, self.space
         space.finish_queries()
         if tx is not None and tx.branch is not None:
-            tx.branch.lock({messages.DATABASE: messages.WRITE} if is_write else {})
+            tx.branch.lock({messages.DATABASE: messages.WRITE} if is_write or tx.branch.locks_reads else {})
         elif tx is not None and not tx.has_turn:
             if is_write:
                 tx.take_turn()

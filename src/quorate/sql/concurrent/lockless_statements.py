@@ -44,6 +44,8 @@ def run_nested_query(space: Workspace, statement: Statement, items: Sequence[Any
     """Run a query from a function. The calling statement is in progress, so the version has to stay."""
     if space.missing and space.lacks(space.plans.reads_of(space.engine, statement.text, items[0]).needed_tables):
         raise not_serializable("another transaction has redefined a table that a function reads")
+    if space.branch is not None and statement.verb not in ("pragma", "explain"):
+        space.branch.lock_nested_reads(statement.text, items[0])
     return run_as_is(space.engine, statement.text, items)
 
 

@@ -21,6 +21,9 @@ class OpenBranch(Protocol):
     def planner(self) -> Planner:
         """See `Branch`."""
 
+    def lock_nested_reads(self, text: str, parameters: object) -> None:
+        """See `Branch`."""
+
     def move(self, head: Head) -> None:
         """See `Branch`."""
 

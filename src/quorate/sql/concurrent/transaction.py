@@ -8,7 +8,7 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel import marks, seconds
-from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, table_keys
+from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, keys_of_reads, table_keys
 from quorate.sql.concurrent.defaults import Defaults, UsedFunctions
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.key_uses import KeyUses
@@ -259,7 +259,8 @@ class RowTransaction:
                     listing = known_listing(space)
                     if listing is None or listing.has_virtual_table:  # its module is unaware of replays
                         space.file.forget_content()
-                self.move_checking(head, self.results_in_doubt(answer.changed) if self.read_tables else [])
+                doubtful = self.results_in_doubt(answer.changed) if self.read_tables else []
+                self.move_checking(head, doubtful if is_for_commit else self.results)
         except BaseException:
             locks.release(trail_count)
             raise
@@ -307,11 +308,29 @@ class RowTransaction:
         if space.log and space.has_foreign_keys and broken_reference(space.engine, space.schema, space.log):
             self.orphans.add_from(space.schema, space.log)
 
+    def _can_branch(self) -> bool:
+        """Show a version, unless a statement without a log needs the turn."""
+        space = self.space
+        if self.level != READ_COMMITTED:
+            has_local_tables = space.temporary.exist or space.temporary.has_changes or len(space.engine.db_names()) > 2
+            # Its reads may be unknown, and a rollback to an image of temporary tables would end the branch.
+            if has_local_tables or space.engine.authorizer is not None:
+                return False
+        self.show_current()
+        return bool(space.head.size_bytes)
+
+    def _open_branch(self, keys: messages.Keys) -> None:
+        read = keys_of_reads(table for result in self.results for table in result.tables)
+        self.branch = self.new_branch(keys | read)
+        if self.branch is not None and self.level != READ_COMMITTED:
+            marks.hit("sql: a branch locked what it had read")
+            self.branch.locks_reads = True
+            self.branch.own(read)
+
     def lock_for_definition(self, keys: messages.Keys) -> None:
         """Lock some tables on a branch, or else take the turn. Then no other transaction changes the schema."""
-        if not self.writes_pages and self.level == READ_COMMITTED:
-            self.show_current()
-            self.branch = self.new_branch(keys) if self.space.head.size_bytes else None
+        if not self.writes_pages and self._can_branch():
+            self._open_branch(keys)
         self.space.finish_queries()
         if self.branch is not None:
             self.branch.lock(keys)
@@ -322,13 +341,14 @@ class RowTransaction:
         """Prepare for a statement on a branch, which it may begin. Return False if it needs the turn instead."""
         space = self.space
         if self.branch is None:
-            if self.has_turn or self.level != READ_COMMITTED:
+            if self.has_turn or not self._can_branch():
                 return False
-            self.show_current()
-            if not space.head.size_bytes:
-                return False
-            keys = table_keys(space.engine, space.planner.schema, text, parameters, with_reads=with_reads)
-            self.branch = self.new_branch(keys)
+            if self.level != READ_COMMITTED and current_head(space.session).schema != space.head.schema:
+                self._open_branch({})  # the statement is meant for the current schema
+            else:
+                self._open_branch(
+                    table_keys(space.engine, space.planner.schema, text, parameters, with_reads=with_reads)
+                )
             if self.branch is None:
                 return False
         space.finish_queries()
@@ -468,7 +488,7 @@ class RowTransaction:
         self.uses.cut(savepoint.use_count)
         self.trigger_events.cut(savepoint.event_count)
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
-        if savepoint.had_log and (self.branch is not None or (self.has_turn and number < 0)):
+        if savepoint.had_log and self._can_resume_log(number):
             self._resume_log()
         self.orphans.rows, count = savepoint.orphans
         self.orphans.rows.cut(count)
@@ -479,6 +499,12 @@ class RowTransaction:
             self.branch.release_tables(savepoint.trail_count)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
+
+    def _can_resume_log(self, number: int) -> bool:
+        """Above read committed only its locks protect its latest reads, so they last until it fails or ends."""
+        if self.branch is not None and not self.branch.locks_reads:
+            return True
+        return self.writes_pages and number < 0
 
     def _resume_log(self) -> None:
         """Give up the branch or the turn, after a rollback to a point at which the log had all changes."""

@@ -64,6 +64,8 @@ class ScopedWrite:
             return WriteScope.TABLES
         if tx.branch is None:
             return WriteScope.ROWS
+        if tx.branch.locks_reads:
+            return WriteScope.TABLES
         return self._scope_on(tx.branch)
 
     def _scope_on(self, branch: Branch) -> WriteScope:
