@@ -3,19 +3,24 @@
 import asyncio
 import random
 import sqlite3
+import time
 
 import pytest
 
 from quorate.sim.failures import ProgramFailed
 from quorate.sql import csv_import
+from quorate.sql.concurrent.branches import Branch
 from quorate.sql.concurrent.orphan_lists import OrphanList
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.csv_replacements import TableReplacement
+from quorate.sql.databases import collector
 from quorate.sql.typed.connection_functions import ConnectionFunctions
+from tests.searches import search
 from tests.sim.sql.small_limits import lower_limits
 from tests.sim.sql.test_planted_bugs import plant
-from tests.sim.sql.test_row_locks import simulated
+from tests.sim.sql.test_row_locks import ADD, simulated
 
-pytestmark = [pytest.mark.slow, pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
 INSERT = "INSERT INTO t (n) VALUES (-1) RETURNING id"
 
@@ -49,7 +54,7 @@ async def beside_faults(bed, seed, work, **options):
         return await task, ids
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", search(range(12), quick_count=0))
 @simulated
 async def test_a_replacement_is_atomic_and_gives_no_id_twice(bed, seed, monkeypatch, tmp_path):
     def replace(sql):
@@ -73,7 +78,7 @@ async def test_a_replacement_is_atomic_and_gives_no_id_twice(bed, seed, monkeypa
         assert are_kept == sorted(are_kept), "only the rows before the import are deleted"
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", search(range(12), quick_count=0))
 @simulated
 async def test_a_migration_keeps_its_numbers_and_its_orphans(bed, seed, monkeypatch):
     def migrate(sql):
@@ -99,6 +104,39 @@ async def test_a_migration_keeps_its_numbers_and_its_orphans(bed, seed, monkeypa
     assert values.count(-1) >= len(ids)
 
 
+@simulated
+async def test_a_replay_that_outlasts_replaced_pages_stops_no_writer(bed, monkeypatch):
+    """If the logs of the others are gone after it, the commit has to replay once more while all others wait."""
+
+    def slow_down(owner, name, span_s):
+        function = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *given: time.sleep(span_s) or function(*given))
+
+    def write(sql):
+        while not commit.done():
+            sql.execute(ADD(1))
+            time.sleep(0.3)
+
+    monkeypatch.setattr(collector, "KEEP_S", 6.0)
+    monkeypatch.setattr("quorate.sql.concurrent.commits.BRANCH_ROW_COUNT", 3)
+    monkeypatch.setattr("quorate.sqlcore.messages.ROW_COUNT_MAX", 2)
+    large = await bed.begin("INSERT INTO child (t) VALUES (2), (2), (2), (2), (2)")
+    await bed.begin(ADD(1), "COMMIT")
+    slow_down(Workspace, "_replay_all", 10)
+    slow_down(Branch, "finish", 2)
+    commit = large("COMMIT")
+    async with bed.client() as db:
+        await bed.in_thread(db, write, isolation="read committed", timeout=3)
+    await commit
+
+
+@pytest.mark.soak
+def test_it_would_if_the_reader_counted_as_new(monkeypatch):
+    plant(monkeypatch, Workspace.rebase, "head, began_ns", "head, self.session.store.presence.now()")
+    with pytest.raises((sqlite3.OperationalError, ProgramFailed), match="waited"):
+        test_a_replay_that_outlasts_replaced_pages_stops_no_writer(monkeypatch=monkeypatch)
+
+
 BUGS = {
     "an id repeats": (TableReplacement._keep_ids, "{folded(self._name): position}", "{}"),
     "a number repeats": (ConnectionFunctions._once, "self._recorded_count() != recorded_count", "False"),
@@ -106,6 +144,7 @@ BUGS = {
 }
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(monkeypatch, tmp_path, name):
     def search_seeds():

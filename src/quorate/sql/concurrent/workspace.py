@@ -138,9 +138,10 @@ class Workspace(ShownSchemas):
         """Like `move`, and make that version the origin."""
         if head.tag == self.head.tag == self.origin.tag and self.engine.in_transaction and not stops:
             return
+        began_ns = self.session.store.presence.now()
         self.show(head, stops)
         if self.session.store.collector.reading.get(self.session, (None,))[0] != head.sequence:
-            Session.keep(self.session, head)
+            self.session.keep_since(head, began_ns)
 
     def _maybe_follow(self, head: Head) -> bool:
         """Replay the commits up to a version, if that is possible and cheaper. Otherwise SQLite may be rolled back."""

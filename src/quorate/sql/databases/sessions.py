@@ -179,9 +179,16 @@ class Session:
 
     def keep(self, head: Head) -> None:
         """Keep the pages of a version until `stop_reading`."""
+        self.keep_since(head, self.store.pages.db.executor.env.clock.now())
+
+    def keep_since(self, head: Head, since_ns: int) -> None:
+        """Like `keep`, for a version that it has been reading since some time.
+
+        Only a slow reader has a note. If it counted as new, collectors would remove what is already due.
+        """
         self.attendance.attend()
         collector = self.store.collector
-        collector.reading[self] = (head.sequence, self.store.pages.db.executor.env.clock.now())
+        collector.reading[self] = (head.sequence, since_ns)
         if not collector.is_running:
             self.runner.call_soon(lambda: collector.start(has_work=False))
 
