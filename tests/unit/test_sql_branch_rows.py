@@ -154,6 +154,14 @@ def test_a_write_with_values_of_its_own_sequence_locks_only_rows(typed, definiti
     assert column(impatient, "SELECT n FROM shops WHERE id < 3 ORDER BY id") == [count + 1, 12]
 
 
+@pytest.mark.parametrize("definition", ["CREATE SEQUENCE made_id_seq", "CREATE TABLE made (id serial PRIMARY KEY)"])
+def test_its_steps_in_returning_outlast_a_look_at_the_old_rows(typed, definition):
+    one, *_ = typed
+    update = "UPDATE shops SET n = 0 RETURNING nextval('made_id_seq'), (SELECT sum(n) FROM shops)"
+    assert one.execute(f"BEGIN; {definition}; {update}").fetchall() == [(1, 3), (2, 3)]
+    assert column(one, "COMMIT; SELECT nextval('made_id_seq')") == [3]
+
+
 def test_the_lock_of_a_sequence_is_not_packed(typed, monkeypatch):
     monkeypatch.setattr(transaction, "PACK_KEY_COUNT", 1)
     *_, one = typed

@@ -8,7 +8,7 @@ To the driver, all steps are one statement. They have one snapshot, and run agai
 """
 
 import copy
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
@@ -196,17 +196,30 @@ class SteppedWrite:
         if not inverse:
             yield
             return
-        recorder = self._space.recorder
-        recorded = recorder.changes
+        # RETURNING may move a sequence that the transaction has defined. That has to outlast the rollback.
+        steps = RowLog()
+
+        def note(update: apsw.PreUpdate) -> None:
+            if update.database_name == "main":
+                steps.add(RowChange(update.table_name, update.rowid, update.old, update.rowid_new, update.new))
+
         self._space.run("SAVEPOINT taken_back")
         try:
-            recorder.changes = None
-            with self._space.without_effects():
-                replay(self._engine, self._space.schema, reversed(inverse))
-            recorder.changes = recorded
-            yield
+            self._replay_unrecorded(reversed(inverse))
+            with self._watching(note):
+                yield
         finally:
             self._roll_back_to("taken_back")
+        if steps:
+            self._replay_unrecorded(steps)
+
+    def _replay_unrecorded(self, changes: Iterable[RowChange]) -> None:
+        recorder = self._space.recorder
+        recorded = recorder.changes
+        recorder.changes = None
+        with self._space.without_effects():
+            replay(self._engine, self._space.schema, changes)
+        recorder.changes = recorded
 
     def _returned(self, rows: CollectedRows) -> CollectedRows:
         notes = self._notes
