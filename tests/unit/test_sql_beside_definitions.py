@@ -60,7 +60,7 @@ def test_a_query_does_not_begin_to_use_a_replaced_definition(typed, define, quer
     other.execute(define(2))
     assert column(earlier, query) == [1]
     assert column(one, "SELECT n FROM shops") == [1, 2]
-    with pytest.raises(SerializationFailure, match="definition of inner"):
+    with pytest.raises(SerializationFailure, match=r"(definition of|function) inner"):
         one.execute(query)
     assert column(one, f"ROLLBACK; {FIXED}; SELECT 1; {query}") == [2]
 

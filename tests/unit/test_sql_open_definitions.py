@@ -54,7 +54,7 @@ def test_nextval_does_not_outwait_a_transaction_that_needs_the_database(site, ty
     one.execute("CREATE SEQUENCE numbers")
     one.execute(f"BEGIN; {ADD}")
     other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO notes VALUES (1)")
-    waiting = queued(site, other, "CREATE TABLE new (n int)", 1)
+    waiting = queued(site, other, "PRAGMA user_version = 1", 1)
     with pytest.raises(Deadlock):
         one.execute(NEXT)
     waiting.result()

@@ -40,10 +40,10 @@ TIES = [
     ),
     (["CREATE TRIGGER t AFTER INSERT ON notes FOR EACH ROW EXECUTE FUNCTION audited()"], [NOTE, REMOVE]),
 ]
+# The numbers are not compared: PostgreSQL leaves a gap after a wait or a ROLLBACK TO, and Quorate does not.
 STEPS = [
-    "UPDATE shops SET v = nextval('made_k_seq') WHERE id = {id} RETURNING v",
-    "INSERT INTO visits (shop) SELECT 1 + nextval('made_k_seq') % 2 RETURNING shop",
-    "SELECT nextval('made_k_seq')",
+    "UPDATE shops SET v = v + least(nextval('made_k_seq'), 1) WHERE id = {id} RETURNING v",
+    "INSERT INTO visits (id, shop) VALUES ({n}, {id} * least(nextval('made_k_seq'), 1))",
 ]
 OWN_SEQUENCES = [
     (["CREATE SEQUENCE made_k_seq OWNED BY made.v"], STEPS),

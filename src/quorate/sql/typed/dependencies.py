@@ -103,7 +103,9 @@ class StatementDependencies:
         old = self.schema.catalog
         new = Catalog(difference.new, old.hints)
         for name in sorted(names):
-            if name in tx.functions.replaced or has_other_query(name, old, new):
+            if name in tx.functions.replaced:
+                raise not_serializable(f"another transaction has replaced the function {name}")
+            if has_other_query(name, old, new):
                 raise not_serializable(f"another transaction has changed the definition of {name}")
 
     def _fixed_transaction(self) -> RowTransaction | None:
