@@ -65,6 +65,15 @@ SAME = {
         "A COMMIT",
         "C UPDATE users SET v = 1 WHERE id = 2",
     ),
+    "a deadlock over two parents is found while a third transaction has updated them": written(
+        READ_COMMITTED,
+        "parents owned",
+        "B INSERT INTO owned VALUES (5, 2, 0)",
+        "C INSERT INTO owned VALUES (6, 3, 0)",
+        "A UPDATE parents SET v = 1",
+        "B DELETE FROM parents WHERE id = 3",
+        "C DELETE FROM parents WHERE id = 2",
+    ),
     "a waiter for a parent does not stop the inserter of a child from updating it": written(
         READ_COMMITTED,
         "parents checked",

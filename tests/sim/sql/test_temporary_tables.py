@@ -1,11 +1,13 @@
 """Statements that write temporary and stored tables change both or neither, while clients and leaders fail."""
 
+from collections import Counter
+
 import pytest
 
 from quorate.kernel import marks
 from quorate.sim.failures import ProgramFailed
 from quorate.sql.concurrent.runs import StatementRun
-from tests.searches import search, sized
+from tests.searches import search
 from tests.sim.sql.row_campaign import RowCampaign, run_row_campaign
 from tests.sim.sql.small_limits import lower_limits
 from tests.sim.sql.test_planted_bugs import plant
@@ -14,25 +16,33 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 
 TEMPORARY = """BEGIN; CREATE TEMP TABLE transfers (number INTEGER PRIMARY KEY);
 CREATE TEMP TABLE moves (number INT REFERENCES transfers DEFERRABLE INITIALLY DEFERRED, account INT, change INT);
+CREATE TEMP TABLE copies (number INT);
 CREATE TEMP TRIGGER moving AFTER INSERT ON moves
   BEGIN UPDATE accounts SET balance = balance + NEW.change WHERE id = NEW.account; END;
 COMMIT"""
-COUNTS = "SELECT number, count(*) FROM moves LEFT JOIN transfers USING (number) GROUP BY 1"
+COPY = "INSERT INTO copies SELECT number FROM (SELECT * FROM receipts WHERE id = ? FOR UPDATE)"
+COUNTS = "SELECT number, count(*) FROM (SELECT number FROM moves UNION ALL SELECT * FROM copies) GROUP BY 1"
 
 
 class TemporaryCampaign(RowCampaign):
     def transact(self, sql, host):
-        if not hasattr(sql, "transfers"):
+        if not hasattr(sql, "row_counts"):
             sql.executescript(TEMPORARY)
-            sql.transfers = []
+            sql.row_counts = Counter()
         super().transact(sql, host)
         counts = dict(sql.execute(COUNTS).fetchall())
-        for number in sql.transfers:
-            allowed = {"ok": [4], "fail": [0], "info": [0, 4]}[self.outcomes[number]]
+        for number, count in sql.row_counts.items():
+            allowed = {"ok": [count], "fail": [0], "info": [0, count]}[self.outcomes[number]]
             assert counts.get(number, 0) in allowed, "temporary rows have not followed their transaction"
 
+    def sign(self, sql, number):
+        super().sign(sql, number)
+        if sql.isolation:
+            sql.row_counts[number] += 1
+            sql.execute(COPY, [self.receipts[number]])
+
     def transfer(self, sql, number):
-        sql.transfers.append(number)
+        sql.row_counts[number] += 4
         source, *others = self.rng.sample(range(4), 4)
         sql.execute("INSERT INTO moves VALUES (?, ?, -3)", [number, source])
         self.think()
@@ -45,12 +55,12 @@ class TemporaryCampaign(RowCampaign):
         sql.execute("INSERT INTO transfers VALUES (?)", [number])
 
 
-@pytest.mark.parametrize("seed", search(range(11, 31), quick_count=1))
+@pytest.mark.parametrize("seed", search(range(11, 31), quick_count=0))
 def test_temporary_and_stored_rows_agree(monkeypatch, seed):
     if seed % 2:
         lower_limits(monkeypatch)
     with marks.expect("sql: a statement ran again"):
-        run_row_campaign(seed, monkeypatch, sized(quick=60, soak=100), kind=TemporaryCampaign)
+        run_row_campaign(seed, monkeypatch, 100, kind=TemporaryCampaign)
 
 
 @pytest.mark.soak

@@ -10,7 +10,7 @@ Invariants
 
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
+from itertools import dropwhile, islice
 from typing import Final
 
 import msgspec
@@ -284,6 +284,8 @@ class Coordinator:
         if self.locks.maybe_take(one, key, mode):
             return True
         one.wait_began_ns = self.site.clock.now()
+        if key in one.row:
+            one.awaited_row = _keys_of_row(one, key)
         if not self.locks.maybe_wait(one, key, mode):
             marks.hit("sql: a deadlock was found")
             self.site.statistics.deadlock_count += 1
@@ -417,6 +419,23 @@ def _send(one: OpenTransaction, reply: Reply) -> None:
     send, one.reply = one.reply, None
     if send is not None:
         send(reply)
+
+
+def _keys_of_row(one: OpenTransaction, awaited: str) -> messages.Keys:
+    """Return those that `_maybe_take_row` will take together, including the ones later in the request.
+
+    Two transactions may each delete the parent of the other's new child, while a third has updated both parents. They
+    wait for the third one first. Without these keys, their deadlock would be found only when that has ended.
+    """
+    assert one.request is not None, "only a request waits"
+    keys = {key: mode for key, (mode, _) in one.row.items()}
+    rest = dropwhile(lambda pair: pair[0] != awaited, one.request.keys.items())
+    for key, mode in islice(rest, 1, _FEW_COUNT):
+        if "\0\0" in key:
+            break
+        if mode >= messages.LOCK and messages.REFERENCES + "\0" in key:
+            keys[key] = mode
+    return keys
 
 
 def _revocable_keys(request: messages.LockRequest, held: messages.Keys) -> messages.Keys:

@@ -30,6 +30,8 @@ class Locker:
 
     held: messages.Keys = field(default_factory=dict)
     awaited: tuple[str, int] | None = None
+    # While it waits for one key of a row: all keys of that row. It cannot go on before their holders have ended either.
+    awaited_row: messages.Keys = field(default_factory=dict)
     # The keys of tables that its latest request wants alone, with the modes that it had before.
     revocable: messages.Keys = field(default_factory=dict)
     # Whether it may pass a closed table.
@@ -121,6 +123,7 @@ class LockTable(Generic[L]):
     def maybe_wait(self, locker: L, key: str, mode: int) -> bool:
         """Queue a request that is blocked, unless that would be a deadlock. It may be granted before this returns."""
         assert locker.awaited is None, "a transaction waits for one key"
+        assert not locker.awaited_row or key in locker.awaited_row, "that key is one of its row"
         locker.awaited = (key, mode)
         self.queues.setdefault(key, {})[locker] = mode
         while cycle := self._cycle_of(locker):
@@ -129,13 +132,18 @@ class LockTable(Generic[L]):
                 return False
         return True
 
+    def _awaited_by(self, locker: L) -> Iterator[L]:
+        if locker.awaited is not None:
+            for key, mode in locker.awaited_row.items() or [locker.awaited]:
+                yield from self.blockers(locker, key, mode)
+
     def _cycle_of(self, locker: L) -> list[L]:
         """Return the transactions through which one waits for itself, if there are any."""
         waiter_for: dict[L, L] = {}
         reached = [locker]
         while reached:
             one = reached.pop()
-            for other in self.blockers(one, *one.awaited) if one.awaited else ():
+            for other in self._awaited_by(one):
                 if other is locker:
                     cycle = [one]
                     while cycle[-1] is not locker:
@@ -175,6 +183,7 @@ class LockTable(Generic[L]):
 
     def _dequeue(self, locker: L, key: str) -> None:
         locker.awaited = None
+        locker.awaited_row = {}
         del self.queues[key][locker]
         if not self.queues[key]:
             del self.queues[key]
