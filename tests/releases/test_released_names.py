@@ -18,6 +18,8 @@ with quorate.sync.open(":memory:") as db:
 LONG = "long" * 16
 NEXT = "INSERT INTO t DEFAULT VALUES RETURNING id"
 SCRIPTS = [
+    """CREATE VIEW v AS SELECT u.a FROM t JOIN t u CROSS JOIN t w ON t.id = w.id; ALTER TABLE t RENAME a TO b;
+        SELECT * FROM v ORDER BY 1""",
     "ALTER TABLE t RENAME TO u; SELECT nextval('u_id_seq')",
     f"""CREATE TABLE u (id serial PRIMARY KEY); DROP TABLE t; ALTER TABLE u RENAME TO t;
         DROP SEQUENCE IF EXISTS t_id_seq CASCADE; {NEXT}""",

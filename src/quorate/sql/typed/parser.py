@@ -1,12 +1,13 @@
 """Parses queries, and statements that change rows."""
 
+from functools import reduce
 from typing import Final, NamedTuple, TypeAlias
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
-from quorate.sql.typed.tree_search import named_tables, walk
+from quorate.sql.typed.tree_search import named_tables
 from quorate.sqlcore import folded
 from quorate.sqlvalues import needs_postgresql, sql_error
 
@@ -36,10 +37,16 @@ def _merged(inner: Query, outer: Query) -> Query:
     return inner
 
 
-def _is_product(origin: FromItem | Join) -> bool:
-    """Return whether some joins mean the same in any grouping."""
-    joins = (one for one in walk(origin, lambda node: isinstance(node, Query)) if isinstance(one, Join))
-    return all(one.kind == "inner" and not (one.using or one.is_natural) for one in joins)
+def _factors(joins: FromItem | Join, first: FromItem | Join) -> list[FromItem | Join]:
+    """Return the sources in a chain of CROSS JOIN that begins with `first`, or none for any other joins."""
+    later = []
+    while joins is not first:
+        assert isinstance(joins, Join), "the chain begins with that source"
+        if joins.kind != "inner" or joins.condition or joins.using or joins.is_natural:
+            return []
+        later.append(joins.right)
+        joins = joins.left
+    return [first, *reversed(later)]
 
 
 class _CommonInsert(NamedTuple):
@@ -217,7 +224,11 @@ class Parser(TermParser):
             if may_nest and needs_condition and self.word in _JOINS:
                 first = right
                 right = self._nested_joins(first)
-                if right is not first and not (kind == "inner" and self.word == "on" and _is_product(right)):
+                if kind == "inner" and self.word == "on" and (factors := _factors(right, first)):
+                    # Both groupings have the same rows, but SQLite cannot rename a column in a nested join of a view.
+                    right = factors.pop()
+                    left = reduce(Join, factors, left)
+                elif right is not first:
                     self.has_regrouped = True
                 may_nest = self.word not in _JOINS  # a chain without conditions would take exponential time
             if is_nested and not needs_condition:  # ON or USING belongs to the enclosing join

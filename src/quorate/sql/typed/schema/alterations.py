@@ -409,9 +409,10 @@ class Alteration:
         if what == "to":
             rename_table(editor, old, new)
         else:
+            column = column_in(table, self._check_spelling(old))
             if old == new or folded(old) != folded(new):
                 self._require_free(new)
-            rename_column(editor, self._name, column_in(table, self._check_spelling(old)).name, new)
+            rename_column(editor, self._name, column.name, new)
         rename_in_sources(editor, users, table, old, new)
         if what == "to":
             rename_owner(editor, (old,), (new,))
