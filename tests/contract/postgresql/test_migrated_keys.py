@@ -5,6 +5,7 @@ import random
 import psycopg
 import pytest
 
+from quorate.sqlcore import formats
 from tests.contract.postgresql.generator import definitions
 from tests.contract.postgresql.generator.scopes import Dice
 from tests.contract.postgresql.outcomes import differences, empty_pair, outcome
@@ -115,3 +116,13 @@ def test_random_renames_leave_each_sequence_with_its_table(postgresql, seed):
         for _ in range(30):
             text = dice.choice(forms).format(*dice.sample("abc", 2))
             assert (outcome(sql, text), outcome(sql, listing)) == (outcome(real, text), outcome(real, listing)), text
+
+
+@pytest.mark.parametrize("column", ["id serial PRIMARY KEY", "n int DEFAULT nextval('t_id_seq')"])
+def test_a_kept_name_raises_the_format_once_an_earlier_client_would_misread_it(postgresql, column):
+    with empty_pair(postgresql) as (sql, _):
+        sql._become_strict()
+        sql.execute("CREATE TABLE t (id serial PRIMARY KEY); ALTER TABLE t RENAME TO u")
+        assert sql.execute("PRAGMA application_id").fetchall() == [(formats.TYPED_MARK,)]
+        sql.execute(f"CREATE TABLE t ({column})")
+        assert sql.execute("PRAGMA application_id").fetchall() == [(formats.EXTENDED_MARK,)]

@@ -86,6 +86,15 @@ def _fail_for_later_row() -> None:
     raise not_serializable("another transaction has added a conflicting row")
 
 
+def _runs_each_alone(prepared: Prepared, items: list[_Bound]) -> bool:
+    if prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:]):
+        return True
+    has_steps = (prepared.steps and prepared.steps.returning) or (
+        prepared.routines and prepared.routines.has_several_steps
+    )
+    return bool(prepared.source or prepared.has_lists or has_steps)
+
+
 class TypedConnection(ScriptConnection, StrictConnection, Protocol):
     """What this needs of the connection."""
 
@@ -202,6 +211,16 @@ class TypedDriver:
             with contextlib.suppress(NeedsEngineError, sqlite3.Error):
                 return known, known.prepared(engine, parsed, *bound, self._settings.time_zone)
         return self._on_current(prepare)
+
+    def _with_checked_names(
+        self, parsed: Parsed, bound: _Bound, schema: TypedSchema, prepared: Prepared
+    ) -> tuple[TypedSchema, Prepared]:
+        """See `loose_names.py`."""
+        if self.is_strict:  # another client may have renamed the object
+            schema, prepared = self._prepared(parsed, bound, is_doubtful=True)
+        if self.is_strict or parsed.bindings is not None:
+            refuse_loose_names(prepared.loose_names, heeds_case=self.is_strict)
+        return schema, prepared
 
     def translated(self, error: Exception) -> Exception:
         """Return PostgreSQL's error for one of SQLite."""
@@ -374,16 +393,9 @@ class TypedDriver:
             parsed = parsed._replace(path=path)
         while True:
             schema, prepared = self._prepared(parsed, items[0], is_doubtful=is_doubtful)
-            if prepared.loose_names and (self.is_strict or parsed.bindings is not None):
-                if self.is_strict and not is_doubtful:  # another client may have renamed it
-                    is_doubtful = True
-                    continue
-                refuse_loose_names(prepared.loose_names, heeds_case=self.is_strict)
-            needs_other_texts = prepared.depends_on_values and not all(prepared.fits(values) for _, values in items[1:])
-            runs_alone = needs_other_texts or prepared.source or (prepared.steps and prepared.steps.returning)
-            if len(items) > 1 and (
-                runs_alone or prepared.has_lists or (prepared.routines and prepared.routines.has_several_steps)
-            ):
+            if prepared.loose_names:
+                schema, prepared = self._with_checked_names(parsed, items[0], schema, prepared)
+            if len(items) > 1 and _runs_each_alone(prepared, items):
                 return Outcome((), (), sum(self._run_compiled(parsed, [one]).changed_count for one in items))
             space.expected_schema, count = schema.tag, 0
             dependencies = StatementDependencies(self.driver, self._shown, schema, parsed)

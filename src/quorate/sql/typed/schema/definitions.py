@@ -22,6 +22,7 @@ from quorate.sql.typed.schema.materialized_views import (
 )
 from quorate.sql.typed.schema.namesakes import refuse_namesakes
 from quorate.sql.typed.schema.resolution import column_in, with_column
+from quorate.sql.typed.schema.sequence_owners import protect_ids_names
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
 from quorate.sql.typed.syntax import unsupported
@@ -60,6 +61,8 @@ def run_definition(site: DefinitionSite, text: str) -> None:
     follow_rename(editor, text)
     if verb in ("create", "alter") and editor.tx.space.has_definitions:  # it may have compiled a view or a trigger
         indexes.remove_lookups_from_triggers(editor)
+        if not {"table", "view"}.isdisjoint(parser.words[:4]):
+            protect_ids_names(editor)
 
 
 def _refusal(parser: DefinitionParser) -> Exception:

@@ -60,7 +60,7 @@ class ColumnDefinition(Part, frozen=True):
     # As in CREATE SEQUENCE.
     identity_options: str = ""
     # For a rowid: the name of its sequence, unless that follows from the names of the table and the column.
-    # f88801c7 ignores it, and drops it when it alters the table.
+    # f88801c7 ignores it, and drops it when it alters the table. See `protect_ids_names`.
     ids_name: str = ""
     # As the definition names it, and whether that stands for the order of bytes.
     collation: str = ""

@@ -184,6 +184,7 @@ def _give_ids_name(editor: Editor, table_name: str, new: str) -> str:
     rename_ids(editor, table, new)
     _rename_in_defaults(editor, old, new, is_bound=True)
     _rename_in_queries(editor, old, new)
+    protect_ids_names(editor)
     return old
 
 
@@ -206,6 +207,28 @@ def follow_ids(editor: Editor, old: TableDefinition, new: TableDefinition) -> No
     if sequence_users(editor.catalog, name):
         _rename_in_defaults(editor, name, derived)
     _rename_in_queries(editor, name, derived)
+
+
+def protect_ids_names(editor: Editor) -> None:
+    """Raise the format if f88801c7 would take a stored name of ids for another table, or miss it in a default or view.
+
+    Elsewhere that release reports an error for such a name, so a plain rename keeps its clients working.
+    """
+    catalog = editor.catalog
+    entries = catalog.mentioning("ids_name", "table")
+    if not (entries and editor.site.is_strict and editor.tx.writes_pages) or editor.has_format_3:
+        return
+    tables = [catalog.describe(one.name) for one in entries if folded(one.name) not in catalog.temporary_names]
+    for table in filter(None, tables):
+        if (key := rowid_column(table)) is None or not key.ids_name:
+            continue
+        is_mistaken = tables_with_ids(catalog, ids_name(table, replace(key, ids_name="")))
+        is_in_view = any(
+            nextval_places(read_view(one.sql).query, key.ids_name) for one in views_with_sequences(catalog)
+        )
+        if is_mistaken or is_in_view or sequence_users(catalog, key.ids_name):
+            editor.require_format_3(f'the sequence "{key.ids_name}" of the table "{table.name}"')
+            return
 
 
 def allow_drop(editor: Editor, sequence: str) -> None:
