@@ -74,8 +74,7 @@ def outcomes(sql, texts, level, schema):
 
 
 def compare(postgresql, mode, seeds):
-    # Above read committed, a definition locks the whole database.
-    level = "repeatable read" if mode == "whole database" else "read committed"
+    level = "repeatable read" if mode in ("whole database", "whole tables") else "read committed"
     schema = SCHEMA.replace("CREATE", "CREATE TEMP") if mode == "temporary" else SCHEMA
     with quorate.sync.open(":memory:") as db:
         sql = quorate.sql.open(db, "app", dialect="postgresql", isolation_level=None)
@@ -88,10 +87,15 @@ def compare(postgresql, mode, seeds):
 
 
 @pytest.mark.parametrize("first", search(range(20, 120, 10), quick_count=1))
-@pytest.mark.parametrize("mode", ["rows", "migration", "large migration", "whole database", "temporary"])
+@pytest.mark.parametrize(
+    "mode",
+    search(["rows", "migration", "large migration", "whole database", "temporary", "whole tables"], quick_count=5),
+)
 def test_old_orphans_neither_excuse_nor_fail_a_transaction(postgresql, monkeypatch, mode, first):
     if mode == "large migration":
         monkeypatch.setattr(watched_changes, "WATCHED_BYTES_MAX", 0)
+    if mode == "whole database":
+        monkeypatch.setattr(RowTransaction, "_can_branch", lambda _: False)
     if first % 20 == 0:
         monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 0)
     compare(postgresql, mode, range(first, first + 10))

@@ -127,7 +127,8 @@ async def test_a_replay_that_outlasts_replaced_pages_stops_no_writer(bed, monkey
     commit = large("COMMIT")
     async with bed.client() as db:
         await bed.in_thread(db, write, isolation="read committed", timeout=3)
-    await commit
+        await commit
+        assert await bed.query(db, "SELECT count(*) FROM child") == [(5,)]
 
 
 @pytest.mark.soak

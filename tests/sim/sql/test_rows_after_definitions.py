@@ -80,13 +80,6 @@ def test_definitions_above_read_committed_cause_no_anomaly(monkeypatch, seed):
         run_row_campaign(seed, monkeypatch, 100, True, FixedCampaign)
 
 
-@pytest.mark.soak
-def test_that_campaign_finds_reads_without_locks(monkeypatch):
-    plant(monkeypatch, Branch.keys_for, " | self._read_keys(text, parameters)", "")
-    with pytest.raises((AssertionError, ProgramFailed)):
-        [run_row_campaign(seed, monkeypatch, 100, True, FixedCampaign) for seed in range(10)]
-
-
 CREATE = "CREATE TABLE made (n)"
 ADOPT = "INSERT INTO child VALUES (1, 1)"
 REMOVE = "DELETE FROM t WHERE id = 1"
@@ -126,6 +119,26 @@ async def test_a_migration_outlasts_an_election_beside_writers_of_its_table(bed)
     await bed.begin(ADD(3), "COMMIT")
     await migration("COMMIT")
     assert await bed.values() == [1, 2, 1]
+
+
+@pytest.mark.parametrize("own", [f"{CREATE}; SELECT * FROM t", f"SELECT * FROM t; {CREATE}"])
+@simulated
+async def test_above_read_committed_it_also_notices_a_change_of_what_it_has_read(bed, own):
+    await bed.begin("INSERT INTO child VALUES " + ", ".join(f"({number}, NULL)" for number in range(100, 300)))
+    host, outcome = await bed.elsewhere(own, "SELECT * FROM t; COMMIT", level="repeatable read")
+    host.pause()
+    await asyncio.sleep(5)
+    await bed.begin(ADD(1), "COMMIT")
+    host.resume()
+    await asyncio.sleep(5)
+    assert outcome == [SerializationFailure]
+
+
+@pytest.mark.soak
+def test_reads_without_locks_are_found(monkeypatch):
+    plant(monkeypatch, Branch.keys_for, " | self._read_keys(text, parameters)", "")
+    with pytest.raises((AssertionError, ProgramFailed), match="committed"):
+        test_above_read_committed_it_also_notices_a_change_of_what_it_has_read(own=f"{CREATE}; SELECT * FROM t")
 
 
 BUGS = {

@@ -118,3 +118,10 @@ def test_a_refused_row_is_named_and_changes_nothing(connect, load, rule, number)
     result = load(f"id\n{number}\n{number}", "--replace")
     assert "line 3" in f"{result.output} {result.exception}"
     assert sql.execute("SELECT * FROM t").fetchall() == [(1, "x"), (2, "x")]
+
+
+def test_a_cluster_without_row_locks_still_imports(shell, load, monkeypatch):
+    monkeypatch.setattr("quorate.server.sql.desk.FORMAT", 1_000)
+    output(load("n\n1"))
+    output(load("n\n2", "--replace"))
+    assert output(shell("SELECT n FROM t")) == ["n", "2"]

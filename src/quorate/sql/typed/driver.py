@@ -46,7 +46,7 @@ from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
 from quorate.sql.typed.schema.definitions import run_definition
 from quorate.sql.typed.schema.editor import shown_catalog
-from quorate.sql.typed.schema.errors import is_id_too_large, is_out_of_ids, translated
+from quorate.sql.typed.schema.errors import is_out_of_ids, translated
 from quorate.sql.typed.schema.namesakes import is_skipped
 from quorate.sql.typed.schema.sequence_statements import run_for_sequence
 from quorate.sql.typed.scripts import ScriptConnection, ScriptRun
@@ -430,12 +430,8 @@ class TypedDriver:
                 if isinstance(error, apsw.SQLError) and (is_doubtful or not may_be_stale):
                     raise
                 is_doubtful = True
-            except apsw.ConstraintError as error:
-                if prepared.ids and prepared.ids.sequence and is_id_too_large(error):
-                    raise exhausted(prepared.ids.sequence) from error
-                raise
-            except apsw.FullError as error:
-                if prepared.ids and is_out_of_ids(error, space.file.pragmas.settings):
+            except (apsw.ConstraintError, apsw.FullError) as error:
+                if prepared.ids and is_out_of_ids(error, prepared.ids.sequence, space.file.pragmas.settings):
                     raise exhausted(prepared.ids.sequence) from error
                 raise
             except apsw.TooBigError:

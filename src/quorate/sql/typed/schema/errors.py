@@ -38,14 +38,11 @@ def translated(error: E, catalog: Catalog) -> E | Exception:
     return with_code(named or error_for(str(error), catalog), code)
 
 
-def is_id_too_large(error: apsw.ConstraintError) -> bool:
-    """Return whether a typed INSERT has run out of ids. All its other integers have passed a cast."""
-    return str(error).endswith((f"{FITS}int2", f"{FITS}int4"))
-
-
-def is_out_of_ids(error: apsw.FullError, pragmas: Container[str]) -> bool:
-    """Return the same for a key of 64 bits. A disk that is really full gives the error another text."""
-    return str(error) == "database or disk is full" and "max_page_count" not in pragmas
+def is_out_of_ids(error: apsw.Error, sequence: str, pragmas: Container[str]) -> bool:
+    """Return whether a typed INSERT has run out of ids. With a known sequence, its other integers had a cast."""
+    if isinstance(error, apsw.FullError):  # a disk that is really full gives another text
+        return str(error) == "database or disk is full" and "max_page_count" not in pragmas
+    return bool(sequence) and str(error).endswith((f"{FITS}int2", f"{FITS}int4"))
 
 
 def _broken_reference(keys: list[ForeignKey], catalog: Catalog) -> sqlite3.Error | None:
