@@ -133,3 +133,17 @@ def test_it_fails_if_an_earlier_result_has_changed(typed):
     other.execute(ADD)
     with pytest.raises(SerializationFailure):
         one.execute("CREATE TABLE made (n int)")
+
+
+@pytest.mark.parametrize("timing", ["IMMEDIATE", "DEFERRED"])
+@pytest.mark.parametrize("kept", [2, 50])
+def test_a_duplicate_is_found_among_doubtful_rows_on_disk(typed, monkeypatch, timing, kept):
+    monkeypatch.setattr("quorate.sql.concurrent.spooled.MEMORY_BYTES_MAX", 0)
+    one, *_ = typed
+    one.execute(f"""CREATE TABLE ranks (id int PRIMARY KEY, n int UNIQUE DEFERRABLE INITIALLY {timing});
+        INSERT INTO ranks SELECT i, i FROM generate_series(1, 50) i""")
+    shift = "BEGIN; ALTER TABLE ranks ADD m int; UPDATE ranks SET n = n + 1 WHERE id <> {}; COMMIT".format
+    with pytest.raises(sqlite3.IntegrityError):
+        one.execute(shift(kept))
+    one.rollback()
+    assert column(one, f"{shift(0)}; SELECT n FROM ranks ORDER BY id") == [*range(2, 52)]

@@ -87,7 +87,7 @@ class BranchRows:
             self._orphans.follow(schema, changes)
         if any(schema.table(space.engine, name).exclusions for name in changes.tables):
             for exclusion, rowid in conflicts_of(space.engine, schema, changes):
-                space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+                space.deferrals.late[exclusion.name].add(rowid)
 
     def cut(self, length: int) -> None:
         """Handle a rollback to a length of the log."""
@@ -139,7 +139,7 @@ class BranchRows:
         """Leave the conflict of a replayed row to the commit, if its own statements may have caused that."""
         if not (self._own and exclusion.is_deferrable):
             return False
-        self._space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+        self._space.deferrals.late[exclusion.name].add(rowid)
         return True
 
     def check_lost_locks(self) -> None:

@@ -4,11 +4,13 @@ See `sqlcore/exclusions.py`. Of two rows that conflict, the triggers report the 
 in doubt until the transaction ends, because ROLLBACK TO can bring its conflict back.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 import apsw
 
+from quorate.sql.concurrent.spooled_rows import RowidSet
 from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, Exclusion, ForeignKey, exclusion_of, folded
 
 ALL: Final = ""
@@ -29,14 +31,14 @@ class Deferrals:
         # What SET CONSTRAINTS has said: a name or ALL → whether it is deferred. It is replaced, and never changed.
         self.modes: Mapping[str, bool] = {}
         # Constraints and rowids, for the end of the transaction and for that of the statement.
-        self.late: dict[str, set[int]] = {}
-        self._soon: dict[str, set[int]] = {}
+        self.late: defaultdict[str, RowidSet] = defaultdict(RowidSet)
+        self._soon: defaultdict[str, RowidSet] = defaultdict(RowidSet)
         engine.create_scalar_function(DEFERS, self._note, 3, flags=apsw.SQLITE_INNOCUOUS)  # type: ignore[arg-type]
 
     def _note(self, name: str, rowid: int, is_deferred: int) -> bool:
         if self.is_open:
             rows = self.late if self.is_deferred(name, default=bool(is_deferred)) else self._soon
-            rows.setdefault(name, set()).add(rowid)
+            rows[name].add(rowid)
         return self.is_open
 
     def is_deferred(self, name: str, *, default: bool) -> bool:
@@ -54,16 +56,15 @@ class Deferrals:
     def check_statement(self, engine: apsw.Connection) -> None:
         """Raise IntegrityError if the latest statement has left a conflict that is not deferred."""
         if self._soon:
-            rows, self._soon = self._soon, {}
-            self.check(engine, rows, with_deferred=False)
+            self.check(engine, self.take_due(), with_deferred=False)
 
-    def take_due(self) -> dict[str, set[int]]:
+    def take_due(self) -> Mapping[str, Iterable[int]]:
         """Return the rows that `check_statement` would check, for a caller whose own statement ends later."""
-        rows = self._soon
-        self._soon = {}
+        rows = dict(self._soon)
+        self._soon.clear()
         return rows
 
-    def check(self, engine: apsw.Connection, rows: Mapping[str, set[int]], *, with_deferred: bool) -> None:
+    def check(self, engine: apsw.Connection, rows: Mapping[str, Iterable[int]], *, with_deferred: bool) -> None:
         """Raise IntegrityError if one of some rows has a conflict."""
         for name, rowids in rows.items():
             for trigger in engine.execute(_TRIGGER, (EXCLUSION_PREFIX + name,)).fetchall():
@@ -74,4 +75,7 @@ class Deferrals:
 
     def clear(self) -> None:
         """End a transaction."""
-        self.is_open, self.modes, self.late, self._soon = False, {}, {}, {}
+        self.is_open = False
+        self.modes = {}
+        self.late.clear()
+        self._soon.clear()

@@ -1,6 +1,6 @@
 """Collections for what a statement has to remember of each row. Like those of `spooled.py`, they overflow to disk."""
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -108,6 +108,19 @@ class RowsByNumber(SpooledBytes):
 
     def __contains__(self, number: int) -> bool:
         return self.find(number) is not None
+
+
+class RowidSet(SpooledBytes):
+    """A set of integers. An iteration may yield one twice."""
+
+    def add(self, rowid: int) -> None:
+        """Add one."""
+        self.put(rowid, b"")
+
+    def __iter__(self) -> Iterator[int]:
+        yield from map(int, self._latest)
+        if self._earlier is not None:
+            yield from (rowid for (rowid,) in self._earlier.execute("SELECT key FROM stored"))
 
 
 class TaggedRows(SpooledList[_Entry], Generic[T]):

@@ -299,7 +299,7 @@ class RowTransaction:
         self.find_orphans_of_log()
         if any(space.planner.schema.table(space.engine, name).exclusions for name in space.log.tables):
             for exclusion, rowid in conflicts_of(space.engine, space.planner.schema, space.log):
-                space.deferrals.late.setdefault(exclusion.name, set()).add(rowid)
+                space.deferrals.late[exclusion.name].add(rowid)
 
     def find_orphans_of_log(self) -> None:
         """Replace the `orphans` of stored tables with those that the log leaves on the shown version."""

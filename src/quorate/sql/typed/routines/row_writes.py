@@ -1,6 +1,6 @@
 """The requests and statements by which `triggered_writes.py` locks and writes its rows."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -92,7 +92,7 @@ class WrittenRow(NamedTuple):
     # The rowid that ON CONFLICT DO UPDATE has found.
     conflict: int | None
     # See `Deferrals.take_due`.
-    duplicates: dict[str, set[int]]
+    duplicates: Mapping[str, Iterable[int]]
 
 
 class RowSteps:

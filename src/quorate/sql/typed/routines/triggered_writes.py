@@ -7,7 +7,7 @@
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
@@ -127,7 +127,7 @@ class TriggerQueue:
             tables = {folded(trigger.old_table): changed.seen[0], folded(trigger.new_table): changed.seen[1]}
         fire(self.services, kind.event(old, new), tables)
 
-    def add_duplicates(self, rows: dict[str, set[int]]) -> None:
+    def add_duplicates(self, rows: Mapping[str, Iterable[int]]) -> None:
         """Add the check of deferrable unique constraints."""
         for constraint, rowids in rows.items():
             self._waiting.add(self._check_duplicates, constraint, tuple(rowids))
