@@ -111,6 +111,12 @@ def celery() -> list[object]:
     return [*seen, client.llen("celery")]
 
 
+def key_count() -> int:
+    """Leave out the pages of the SQL client that runs meanwhile, which are keys of this database too."""
+    total, of_services = client.pipeline().dbsize().keys("quorate:*").execute()
+    return total - len(of_services)
+
+
 def flask_caching() -> list[object]:
     from flask import Flask
     from flask_caching import Cache
@@ -119,10 +125,10 @@ def flask_caching() -> list[object]:
     client.set("other", 1)
     for numbers in batches():
         cache.set_many({f"page{number}": number for number in numbers}, timeout=86_400)
-    seen = [client.dbsize() - 1, sum(cache.get_many(*(f"page{number}" for number in range(COUNT))))]
+    seen = [key_count() - 1, sum(cache.get_many(*(f"page{number}" for number in range(COUNT))))]
     with timed("clear()"):
         seen.append(cache.clear())
-    return [*seen, cache.get("page1"), client.dbsize()]
+    return [*seen, cache.get("page1"), key_count()]
 
 
 if __name__ == "__main__":
