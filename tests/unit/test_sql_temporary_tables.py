@@ -8,7 +8,7 @@ import quorate.sql
 from quorate.kernel import marks
 from quorate.kernel.errors import Refused
 from quorate.server.sql import recent_commits
-from quorate.sql import LockTimeout
+from quorate.sql import LockTimeout, SerializationFailure
 from tests.sim.sql.small_limits import lower_limits
 from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
@@ -131,3 +131,127 @@ def test_set_constraints_takes_no_snapshot(typed):
     one.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SET CONSTRAINTS ALL DEFERRED")
     other.execute(ADD)
     assert one.execute(f"{ADD} RETURNING n").fetchall() == [(3,)]
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def pair(request, site):
+    """Return two connections. The second one does not wait."""
+    site.name += "_pair"
+    one, other = (site.open(dialect=request.param, isolation_level=None, timeout=span_s) for span_s in (60, 0))
+    for table in ("shops", "notes"):
+        one.execute(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, n INT)")
+        one.execute(f"INSERT INTO {table} VALUES (1, 1), (2, 2)")
+    return one, other
+
+
+def run(sql, *texts):
+    return [sql.execute(text).fetchall() for text in texts][-1]
+
+
+NOTE = "UPDATE notes SET n = n + 1 WHERE id = 1"
+COPY = "CREATE TEMP TABLE copied AS SELECT * FROM shops"
+MAKE = "CREATE TABLE made (n INT)"
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("first", [(COPY, MAKE), (MAKE, COPY), (COPY, "CREATE TABLE weather (temp REAL)")])
+def test_definitions_beside_temporary_tables_stop_no_other_writer(pair, level, first, end):
+    one, other = pair
+    trigger = "CREATE TEMP TRIGGER adding AFTER DELETE ON copied BEGIN INSERT INTO shops VALUES (3, OLD.n); END"
+    one.execute(f"BEGIN ISOLATION LEVEL {level}")
+    for text in (*first, trigger, "DELETE FROM copied WHERE id = 2", "SELECT * FROM copied", end):
+        run(one, text)
+        other.execute(NOTE)
+    assert run(other, "SELECT n FROM notes WHERE id = 1") == [(7,)]
+    assert run(other, "SELECT n FROM shops WHERE id = 3") == [(2,)] * (end == "COMMIT")
+    assert bool(run(one, "PRAGMA table_info(copied)")) == (end == "COMMIT")
+
+
+def test_a_rollback_across_a_definition_keeps_its_reads_and_restores_temporary_rows(pair):
+    one, other = pair
+    run(one, "CREATE TEMP TABLE steps (n INT)", "BEGIN ISOLATION LEVEL REPEATABLE READ", "INSERT INTO steps VALUES (1)")
+    run(one, ADD, "SAVEPOINT a", "INSERT INTO steps VALUES (2)", ADD, "SAVEPOINT b")
+    for name, step_count in (("b", 2), ("a", 1)):
+        run(one, "INSERT INTO steps VALUES (3)", MAKE)
+        other.execute(NOTE)
+        run(one, "SELECT * FROM shops", "INSERT INTO steps VALUES (4)")
+        with marks.expect("sql: a branch began again for temporary tables"):
+            one.execute(f"ROLLBACK TO {name}")
+        with pytest.raises(LockTimeout):
+            other.execute("DELETE FROM shops WHERE id = 2")
+        other.execute(NOTE)
+        assert run(one, "SELECT count(*) FROM steps") == [(step_count,)]
+    assert run(one, MAKE, "COMMIT", "SELECT * FROM steps") == [(1,)]
+    assert run(other, "SELECT shops.n, notes.n FROM shops JOIN notes USING (id) WHERE id = 1") == [(2, 5)]
+
+
+def test_a_definition_fails_above_read_committed_if_a_copy_is_outdated(pair):
+    one, other = pair
+    run(one, "BEGIN ISOLATION LEVEL REPEATABLE READ", COPY)
+    other.execute(ADD)
+    with pytest.raises(SerializationFailure):
+        one.execute(MAKE)
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+@pytest.mark.parametrize("copy", [COPY, "INSERT INTO kept SELECT * FROM shops"])
+@pytest.mark.parametrize(
+    "removal", ["DROP TABLE shops", "ALTER TABLE shops DROP COLUMN n", "ALTER TABLE shops RENAME TO old_shops"]
+)
+def test_a_rebuild_through_a_temporary_copy_loses_no_commit(pair, first, copy, removal):
+    one, other = pair
+    run(one, "CREATE TEMP TABLE kept (id INTEGER PRIMARY KEY, n INT)", "BEGIN", first, "SAVEPOINT s", copy)
+    other.execute(ADD)
+    one.execute("ALTER TABLE shops ADD c INT")
+    with pytest.raises(SerializationFailure, match="changed shops since it was copied"):
+        one.execute(removal)
+    run(one, "ROLLBACK TO s", copy)
+    other.execute(NOTE)
+    assert run(one, removal, "COMMIT", f"SELECT sum(n) FROM {'copied' if copy == COPY else 'kept'}") == [(4,)]
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+@pytest.mark.parametrize("level", ["read committed", "repeatable read"])
+def test_the_inserts_of_temporary_triggers_do_not_wait_for_ids(site, level, first):
+    script = """CREATE TEMP TABLE wishes (t INT);
+        CREATE TEMP TRIGGER wishing AFTER INSERT ON wishes BEGIN INSERT INTO child (t) VALUES (NEW.t); END"""
+    one = begin(site, script)
+    other = begin(site, script, level)
+    one.execute(first)
+    one.execute("INSERT INTO wishes VALUES (1)")
+    other.execute("INSERT INTO wishes VALUES (2), (3)")
+    one.execute("INSERT INTO wishes VALUES (3), (2), (1)")
+    seen = [*run(one, "SELECT * FROM child"), *run(other, "SELECT * FROM child")]
+    assert run(other, "COMMIT", "SELECT * FROM wishes") == [(2,), (3,)]
+    assert run(one, "COMMIT", "SELECT * FROM wishes") == [(1,), (3,), (2,), (1,)]
+    assert run(site.plain, "SELECT * FROM child") == sorted(seen) == [*enumerate([1, 2, 3, 3, 2, 1], 1)]
+
+
+@pytest.mark.parametrize("new_id", ["last_insert_rowid()", "(SELECT max(id) FROM child)", "(SELECT id FROM newest)"])
+def test_an_id_that_a_temporary_trigger_has_seen_stays(site, new_id):
+    script = f"""CREATE TEMP TABLE wishes (id INT); CREATE TEMP VIEW newest AS SELECT max(id) AS id FROM child;
+        CREATE TEMP TRIGGER wishing AFTER INSERT ON wishes
+        BEGIN INSERT INTO child (t) VALUES (1); UPDATE wishes SET id = {new_id}; END"""
+    run(site.plain, "BEGIN", "INSERT INTO child (t) VALUES (1)", "ROLLBACK")
+    one = begin(site, script)
+    assert run(one, "INSERT INTO wishes VALUES (0)", "COMMIT", "SELECT count(*) FROM wishes NATURAL JOIN child") == [
+        (1,)
+    ]
+
+
+def test_a_view_that_groups_can_be_locked_only_if_it_is_temporary(pair):
+    one, other = pair
+    run(one, "CREATE VIEW total AS SELECT sum(n) AS n FROM shops", "CREATE TEMP VIEW own AS SELECT * FROM total")
+    with pytest.raises(sqlite3.NotSupportedError, match="aggregates"):
+        one.execute("SELECT * FROM total FOR UPDATE")
+    assert run(one, "BEGIN", "SELECT * FROM own FOR UPDATE") == [(3,)]
+    with pytest.raises(LockTimeout):
+        other.execute(ADD)
+
+
+def test_a_common_table_does_not_replace_the_table_of_a_locked_view(site):
+    site.plain.execute("CREATE VIEW shown AS SELECT id, n + 1, t.id FROM t")
+    assert run(site.plain, "SELECT * FROM main.shown WHERE id = 1 FOR UPDATE") == [(1, 11, 1)]
+    with pytest.raises(sqlite3.NotSupportedError, match="beside the common table t"):
+        site.plain.execute("WITH t (id, n) AS (VALUES (0, 0)) SELECT * FROM shown FOR UPDATE")

@@ -6,7 +6,6 @@ import pytest
 
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.temporary_tables import TemporaryTables
-from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sqlcore import messages
 from tests.contract.interleavings.migrations import FUNCTION
@@ -90,12 +89,6 @@ def generate(seed, dialect):
     if level == READ_COMMITTED and rng.random() < 0.25:
         programs[0].insert(rng.randrange(len(programs[0])), f"CREATE TABLE made (c{seed} int)")
     return WithTemporary(f"seed {seed}, {dialect}", level, ["items", "tags", *TEMPORARY], interleaved(programs, rng))
-
-
-@pytest.fixture(autouse=True)
-def without_locks_on_sources(monkeypatch):
-    """As for the port and the ORMs, whose migrations do not rebuild a table by a copy."""
-    monkeypatch.setattr(Workspace, "locks_sources", property(lambda _: False, lambda *_: None), raising=False)
 
 
 def compare(seeds, postgres, dialect, keyspace=""):

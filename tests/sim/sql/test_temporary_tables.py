@@ -68,3 +68,18 @@ def test_a_planted_bug_is_found(monkeypatch):
     plant(monkeypatch, StatementRun._start, "space.temporary.begin_run()", "pass")
     with pytest.raises((AssertionError, ProgramFailed), match="temporary rows"):
         test_temporary_and_stored_rows_agree(monkeypatch, 11)
+
+
+class UndoneDefinitions(TemporaryCampaign):
+    def sign(self, sql, number):
+        super().sign(sql, number)
+        if sql.isolation and self.rng.random() < 0.3:
+            for text in ("SAVEPOINT defined", "CREATE TABLE undone (n)", "DELETE FROM copies", "ROLLBACK TO defined"):
+                sql.execute(text)
+                self.think()
+
+
+@pytest.mark.parametrize("seed", search(range(11, 23), quick_count=0))
+def test_they_agree_after_a_rollback_across_a_definition(monkeypatch, seed):
+    with marks.expect("sql: a branch began again for temporary tables"):
+        run_row_campaign(seed, monkeypatch, 100, kind=UndoneDefinitions)

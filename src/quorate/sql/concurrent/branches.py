@@ -137,10 +137,12 @@ def _sources(engine: apsw.Connection, text: str, parameters: Any) -> list[str]:
 
 
 def _actions(engine: apsw.Connection, text: str, parameters: Any) -> Iterator[tuple[int, str, str]]:
+    """Return what a statement does, except to temporary tables."""
     found: dict[tuple[int, str, str], None] = {}
 
-    def note(action: int, first: str | None, second: str | None, *_: object) -> int:
-        found[action, first or "", second or "" if action in _ON_SECOND_NAME else ""] = None
+    def note(action: int, first: str | None, second: str | None, database: str | None, *_: object) -> int:
+        if database != "temp":
+            found[action, first or "", second or "" if action in _ON_SECOND_NAME else ""] = None
         return apsw.SQLITE_OK
 
     cursor, before = engine.cursor(), engine.authorizer
@@ -183,6 +185,21 @@ class Branch:
         """Prepare for further statements. The workspace then moves by replaying the commits of others."""
         self.rows.note_log()
         self._space.branch = weakref.proxy(self)  # a cycle would keep a dropped connection open
+
+    def restarted(self, orphans: Orphans) -> "Branch":
+        """Return a branch with the same locks on the shown version, after a rollback to a savepoint before this one.
+
+        SQLite has to end its transaction to restore an image of temporary tables. The log has all that came before that
+        savepoint, and the workspace has replayed it. No commit can have changed what the transaction has read, because
+        these tables have stayed locked.
+        """
+        assert self.locks_reads, "under read committed the transaction goes on without a branch"
+        marks.hit("sql: a branch began again for temporary tables")
+        branch = Branch(self._space, self._locks, orphans)
+        branch.locks_reads = True
+        branch.owned = self.owned
+        branch.open()
+        return branch
 
     def is_own(self, table: str) -> bool:
         """Return whether no other transaction can write a table. Its ids then do not come from the coordinator."""

@@ -11,7 +11,7 @@ from quorate.common.sql_errors import OperationalError
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
-from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sql.dbapi.statements import Statement
 from quorate.sqlcore import Tokens, with_code
 
 _STORED_PRAGMAS: Final = ("user_version", "application_id", "schema_version", "auto_vacuum", "default_cache_size")
@@ -80,10 +80,17 @@ def _classified(statement: Statement) -> StatementKind:
     if verb in ("select", "values") and MAY_HAVE_CLAUSE(text) and has_clause(Tokens(text)):
         return StatementKind.LOCKING
     if verb in ("create", "drop", "alter", "analyze", "reindex"):
-        return StatementKind.OTHER if {"temp", "temporary"} & {*words_of(text)} else StatementKind.SCHEMA
+        return StatementKind.OTHER if _names_temporary(text) else StatementKind.SCHEMA
     # SQLite reports an unknown verb, for which no transaction should wait first.
     is_known = verb in ("vacuum", "attach", "detach")
     return StatementKind.OTHER if is_known else StatementKind.QUERY
+
+
+def _names_temporary(text: str) -> bool:
+    """Return whether a definition says TEMP, or names that database. A column may have this name too."""
+    tokens = Tokens(text if "temp" in text.lower() else "")
+    places = (place for place in range(len(tokens)) if tokens.name(place) in ("temp", "temporary"))
+    return any(place == 1 or tokens[place + 1] == "." for place in places)
 
 
 @lru_cache(256)

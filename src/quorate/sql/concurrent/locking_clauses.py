@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import apsw
 
 from quorate.common.sql_errors import NotSupportedError, OperationalError
+from quorate.sql.concurrent.locked_views import VIEW_QUERY, LockedView
 from quorate.sqlcore import Schema, TableFacts, Tokens, messages, quoted
 
 LOCK: Final = "quorate_lock"
@@ -37,7 +38,6 @@ _AGGREGATE: Final = re.compile(
 _AFTER_WHERE: Final = ("order", "limit", "window", "returning")
 # SQLite neither flattens a subquery that ends with this, nor moves conditions into it (sqlite.org/optoverview.html).
 _FENCE: Final = "LIMIT -1 OFFSET 0"
-_TEMPORARY_VIEW: Final = "SELECT 1 FROM temp.sqlite_schema WHERE type = 'view' AND name = ? COLLATE NOCASE"
 _NOT_AN_ALIAS: Final = re.compile(r",|on|using|join|natural|left|right|full|inner|cross|indexed|not")
 
 
@@ -98,8 +98,8 @@ class LockingRewrite:
         self.targets: list[Target] = []
         # The positions of those whose identities follow the columns of the result.
         self.outer: list[int] = []
-        # Whether a clause applies to a temporary view, whose rows only locks on tables can cover.
-        self.misses_rows = False
+        # If there are any, the rewrite is incomplete, and the caller has to replace them first.
+        self.views: list[LockedView] = []
         self._engine, self._schema, self._tokens = engine, schema, tokens
         self._prefix = without_clauses(tokens.text(0, verb_place))
         self._common_tables = list(_common_tables(tokens))
@@ -211,6 +211,8 @@ class LockingRewrite:
                     added += [name for number in inner for name in self._hidden_names(number)]
             elif tokens[place] == "(":
                 passed[place] = mine
+            elif mine and (view := self._view_at(place, where)) is not None:
+                self.views.append(view)
             elif mine and (table := self._table_at(place)) is not None:
                 identity = "".join(f", {quoted(alias)}.{name}" for name in table.identity)
                 patience = min((clause.patience for clause in mine if clause.patience), default=messages.Patience.WAIT)
@@ -239,10 +241,11 @@ class LockingRewrite:
         return [(before + 1, after) for before, after in pairwise([select, *commas, origin])]
 
     def _is_plain(self, opening: int) -> bool:
-        """Return whether a subquery only joins, filters and computes."""
+        """Return whether a subquery only joins, filters and computes. That of a view may also sort."""
         tokens = self._tokens
         end = tokens.closing[opening]
-        return tokens[opening + 1] == "select" and tokens.find(("order", "limit", "for"), opening + 1, end) == end
+        barriers = ("limit", "for") if tokens.has(end + 1, f"as {VIEW_QUERY}") else ("order", "limit", "for")
+        return tokens[opening + 1] == "select" and tokens.find(barriers, opening + 1, end) == end
 
     def _limit_with_offset(self, select: int, end: int) -> int | None:
         """Return the place of LIMIT if it has an offset, which SQLite also takes before a comma."""
@@ -277,18 +280,26 @@ class LockingRewrite:
             after += tokens[after] == "as"
             yield place, tokens.name(place if after >= end or _NOT_AN_ALIAS.fullmatch(tokens[after]) else after)
 
+    def _view_at(self, place: int, end: int) -> LockedView | None:
+        """Return the view that a FROM clause names at a place."""
+        tokens = self._tokens
+        name = tokens.name(place)
+        is_temporary = name not in self._schema.entries and self._engine.db_filename("temp") is not None
+        entry = (Schema(self._engine, "temp") if is_temporary else self._schema).entries.get(name)
+        if entry is None or entry.kind != "view" or self._definition_of(place) is not None:
+            return None
+        has_alias = place + 1 < end and tokens[place + 1] != ")" and not _NOT_AN_ALIAS.fullmatch(tokens[place + 1])
+        hidden = {tokens.name(at) for at, scope in self._common_tables if place in scope}
+        return LockedView(place, has_alias, entry, is_temporary, hidden)
+
     def _table_at(self, place: int) -> TableFacts | None:
         """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
         name = self._tokens.name(place)
-        if self._definition_of(place) is not None:
-            return None
-        if name not in self._schema.entries:
-            if self._engine.db_filename("temp") is not None and self._engine.execute(_TEMPORARY_VIEW, (name,)).get:
-                self.misses_rows = True
+        if self._definition_of(place) is not None or name not in self._schema.entries:
             return None
         if (stored := self._schema.stored_table(name)) is None:
             raise NotSupportedError(
-                f"FOR UPDATE cannot lock the view or virtual table {name}; select from tables, or name those after OF"
+                f"FOR UPDATE cannot lock the virtual table {name}; select from tables, or name those after OF"
             )
         return self._schema.table(self._engine, stored)
 

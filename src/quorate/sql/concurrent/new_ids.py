@@ -74,14 +74,14 @@ def triggers_choose_ids(engine: apsw.Connection, table: TableFacts, text: str) -
     )
 
 
-def is_blind_target(schema: Schema, table: TableFacts) -> bool:
+def is_blind_target(schemas: list[Schema], table: TableFacts) -> bool:
     """Return whether triggers do nothing with a table except to insert rows without an id."""
     name = folded(table.name)
     if table.primary_key or table.owner or table.has_triggers or table.has_terms:
         return False
-    views = {key: folded(one.sql) for key, one in schema.entries.items() if one.kind == "view"}
+    views = {key: folded(one.sql) for schema in schemas for key, one in schema.entries.items() if one.kind == "view"}
     is_shown = any(name in text for text in views.values())
-    for entry in schema.triggers:
+    for entry in (one for schema in schemas for one in schema.triggers):
         tokens = Tokens(entry.sql if is_shown or name in folded(entry.sql) or not name.isidentifier() else "")
         if is_shown and any(tokens.name(at) in views and tokens[at - 1] != "on" for at in range(len(tokens))):
             return False

@@ -11,7 +11,9 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.common.sql_errors import NotSupportedError
 from quorate.sql.concurrent.cached_ids import cache_count_of
+from quorate.sql.concurrent.locked_views import LockedView, with_queries
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
 from quorate.sql.concurrent.long_inserts import GAP, without_middle_rows
 from quorate.sql.concurrent.new_ids import (
@@ -206,31 +208,44 @@ class Planner:
         table = None
         if is_locking:
             rewrite = LockingRewrite(engine, self.schema, tokens, verb)
+            if rewrite.views:
+                return self._through_views(engine, plan, text, parameters, rewrite.views)
             plan.targets, plan.outer = rewrite.targets, rewrite.outer
             if len(plan.targets) > len(plan.outer):  # without its clause, SQLite may have dropped an unused subquery
                 plan.tables = self._explained(engine, tokens.text(), parameters)[0].tables
             plan.is_loggable &= all(target.table.is_loggable for target in plan.targets)
-            plan.is_loggable &= not rewrite.misses_rows
             # FOR KEY SHARE does not keep the other columns of its row unchanged.
             table = plan.targets[0].table if plan.outer and plan.targets[0].row_mode else None
         if tokens[verb] in WRITE_VERBS and plan.is_loggable:
             table = self._plan_write(engine, plan, tokens, verb)
-        if plan.writes_temporary:  # its triggers may copy new ids to where no renumbering reaches them
-            temporary = Schema(engine, "temp").triggers
-            plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain, temporary)
-        elif plan.has_triggers:
-            plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain)
+        if plan.has_triggers or plan.writes_temporary:
+            schemas = [self.schema, Schema(engine, "temp")] if plan.reads_temporary else [self.schema]
+            triggers = [one for schema in schemas for one in schema.triggers]
+            plan.locked_tables = tables_of_trigger_upserts(engine, self.schema, plain, triggers)
             named = set(map(tokens.name, range(len(tokens))))
             shared = [one for one in written if not self._has_own_ids(one.name)]
-            plan.renumbered = [
-                one for one in shared if folded(one.name) not in named and is_blind_target(self.schema, one)
-            ]
+            plan.renumbered = [one for one in shared if folded(one.name) not in named and is_blind_target(schemas, one)]
         elif table is not None and not plan.is_lenient and not plan.has_virtual_tables:
             is_plain = tokens.words.count("select") == (tokens[verb] == "select") and _WIDENING.isdisjoint(tokens.words)
             plan.is_blind = is_plain and tokens[verb] == "insert"
             if is_plain and not plan.is_blind and not (tokens[verb] == "update" and "from" in tokens.words):
                 plan.is_by_key = self._searches_one_key(engine, table, plain, parameters)
         plan.text = tokens.text()
+        return plan
+
+    def _through_views(
+        self, engine: apsw.Connection, unlocked: Plan, text: str, parameters: Any, views: list[LockedView]
+    ) -> Plan:
+        """Return the plan that locks the rows behind some views. `unlocked` is that without the locking clauses."""
+        try:
+            plan = self._new_plan(engine, with_queries(engine, text, views), parameters)
+        except (NotSupportedError, apsw.SQLError):
+            if not all(one.is_temporary for one in views):
+                raise
+            # Programs may lock any temporary view, even one that groups. Only locks on its tables cover that.
+            unlocked.is_loggable = False
+            return unlocked
+        plan.columns = unlocked.columns
         return plan
 
     def _plan_write(self, engine: apsw.Connection, plan: Plan, tokens: Tokens, verb: int) -> TableFacts | None:

@@ -28,11 +28,13 @@ from quorate.sqlcore import (
     Head,
     RowChange,
     Schema,
+    TableFacts,
     Values,
     broken_reference,
     children_clause,
     identity_of,
     messages,
+    quoted,
     read_row,
     removed_parents,
 )
@@ -278,25 +280,46 @@ class StatementRun:
         tables = {table.name: table for table in self.plan.renumbered}
         moved: defaultdict[str, RowsByNumber] = defaultdict(RowsByNumber)
         renumbered = RowLog()
+        first_ids = RowLog()
         for change in self.changes:
             if (table := tables.get(change.table)) is None:
                 renumbered.add(change)
                 continue
             if change.old is None and (new_id := self.ids[table].take(None)) not in (None, change.new_rowid):
                 moved[table.name][change.new_rowid] = (new_id,)
+                first_ids.add(RowChange(table.name, 0, None, change.new_rowid, ()))
             if change.old_rowid in moved.get(table.name, ()):
                 (change.old_rowid,) = moved[table.name][change.old_rowid]
             if change.new_rowid in moved.get(table.name, ()):
                 (change.new_rowid,) = moved[table.name][change.new_rowid]
-            if table.alias is not None:
-                at = table.alias.place
-                change.old = change.old and (*change.old[:at], change.old_rowid, *change.old[at + 1 :])
-                change.new = change.new and (*change.new[:at], change.new_rowid, *change.new[at + 1 :])
+            change.old = change.old and _with_id(table, change.old, change.old_rowid)
+            change.new = change.new and _with_id(table, change.new, change.new_rowid)
             renumbered.add(change)
         self.changes = renumbered
-        if moved and self.error is None:
+        if not moved or self.error is not None:
+            return
+        if self.plan.writes_temporary:  # a rollback would lose those changes
+            self._move_rows(first_ids, moved)
+        else:
             self._space.run("ROLLBACK TO statement")
             self._space.replay(self.changes)
+
+    def _move_rows(self, inserts: RowLog, moved: dict[str, RowsByNumber]) -> None:
+        """Give inserted rows their new ids. All are removed first, because one may get the old id of another."""
+        space = self._space
+        cursor = space.engine.cursor()
+        rows = RowLog()
+        with space.without_effects():
+            for insert in inserts:
+                table = space.planner.schema.table(space.engine, insert.table)
+                if (values := read_row(cursor, table, (insert.new_rowid,))) is None:
+                    continue  # a cascade or REPLACE has removed it
+                (new_id,) = moved[table.name][insert.new_rowid]
+                cursor.execute(
+                    f"DELETE FROM main.{quoted(table.name)} WHERE {table.identity[0]} = ?", (insert.new_rowid,)
+                )
+                rows.add(RowChange(table.name, new_id, None, new_id, _with_id(table, values, new_id)))
+        space.replay(rows)
 
     # -- locking clauses --------
 
@@ -419,6 +442,12 @@ class StatementRun:
                     query = f"SELECT {child.identity[0]}, * {children_clause(key)} LIMIT 1"
                     found += [RowChange(key.child, row[0], row[1:], 0, None) for row in engine.execute(query, values)]
         return found
+
+
+def _with_id(table: TableFacts, row: Values, rowid: int) -> Values:
+    if table.alias is None:
+        return row
+    return (*row[: table.alias.place], rowid, *row[table.alias.place + 1 :])
 
 
 def _name_foreign_key(space: Workspace, error: object, changes: RowLog) -> bool:

@@ -96,6 +96,11 @@ class ShownSchemas:
         return self._temporary_schema[1]
 
     @property
+    def has_temporary(self) -> bool:
+        """Like `TemporaryTables.exist`, but also right after a typed definition."""
+        return self.engine.db_filename("temp") is not None and bool(self.schema_of("temp").entries)
+
+    @property
     def hides_tables(self) -> bool:
         """Whether a temporary table has the name of a stored one."""
         stored = self.planner.schema.entries

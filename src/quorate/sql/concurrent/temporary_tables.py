@@ -25,7 +25,7 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.sql.concurrent.plans import TEMPORARY, instructions
-from quorate.sqlcore import Schema, folded
+from quorate.sqlcore import Schema, Tokens, folded
 
 BEGINNING: Final = -1
 """In place of the number of a savepoint."""
@@ -44,6 +44,17 @@ def writes_only_temporary(engine: apsw.Connection, text: str, parameters: Any) -
 def are_independent(temporary: Schema) -> bool:
     """Return whether a replay fires none of their triggers. SQLite cannot turn temporary ones off."""
     return all(folded(one.table) in temporary.entries for one in temporary.triggers)
+
+
+def adds_trigger_to_stored(temporary: Schema, text: str) -> bool:
+    """Return whether `are_independent` could be false after a definition."""
+    tokens = Tokens(text)
+    if tokens[0] != "create" or "trigger" not in tokens.words[:3]:
+        return False
+    place = tokens.find(("on",)) + 1
+    if tokens[place + 1] == ".":
+        return tokens.name(place) != "temp"
+    return tokens.name(place) not in temporary.entries
 
 
 class RunUndo(Enum):

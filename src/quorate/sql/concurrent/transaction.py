@@ -23,7 +23,8 @@ from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.stored_runs import StoredRun
-from quorate.sql.concurrent.temporary_tables import BEGINNING
+from quorate.sql.concurrent.temporary_copies import TemporaryCopy
+from quorate.sql.concurrent.temporary_tables import BEGINNING, are_independent
 from quorate.sql.concurrent.transaction_marks import Savepoint, ShownResult
 from quorate.sql.concurrent.visits import Visit
 from quorate.sql.concurrent.workspace import LogMark, Stop, Workspace
@@ -64,6 +65,7 @@ class RowTransaction:
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
     # Those of deferred triggers; see `sql/typed/routines/firing.py`.
     trigger_events: TaggedRows[Any] = field(default_factory=TaggedRows)
+    copies: list[TemporaryCopy] = field(default_factory=list)
     # Why it accepts nothing but a rollback.
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
@@ -141,6 +143,8 @@ class RowTransaction:
         source: SeenResult | StatementRun | StoredRun | None = None,
     ) -> None:
         """Add a result. Beyond a limit, only its tables are kept."""
+        if not tables and is_repeated is None:  # it has read only temporary tables
+            return
         if len(self.results) < _READ_COUNT_MAX:
             self.results.append(ShownResult(len(self.space.log), tables, is_repeated, source))
         else:
@@ -149,8 +153,11 @@ class RowTransaction:
     @property
     def read_tables(self) -> tuple[str, ...]:
         """The tables whose changes concern its commit."""
-        results = self.results if self.level == SERIALIZABLE else ()
-        return tuple({table: None for result in results for table in result.tables})
+        return self._tables_of_results if self.level == SERIALIZABLE else ()
+
+    @property
+    def _tables_of_results(self) -> tuple[str, ...]:
+        return tuple({table: None for result in self.results for table in result.tables})
 
     def results_in_doubt(self, changed: messages.Keys | None) -> list[ShownResult]:
         """Return the results that changes of some tables, or of unknown ones, may affect."""
@@ -238,7 +245,8 @@ class RowTransaction:
                 locks.release(trail_count)
                 return None
             before_commit = len(locks.trail)
-            request = messages.LockRequest(snapshot=space.head.tag, tables=self.read_tables)
+            tables = self.read_tables if is_for_commit else self._tables_of_results
+            request = messages.LockRequest(snapshot=space.head.tag, tables=tables)
             request.keys, request.written = {messages.COMMIT: messages.WRITE}, messages.Written({}, {})
             answer = locks.ask(request)  # the commits in progress may have no logs
             locks.release(before_commit)
@@ -246,7 +254,7 @@ class RowTransaction:
             head = self.head_in(answer)
             if space.temporary.has_changes:  # SQLite will commit them before the cluster has decided
                 space.reset()
-            if space.temporary.exist:
+            if space.has_temporary:
                 space.temporary.keep_image(BEGINNING)
             is_reusable = len(space.log) >= messages.ROW_COUNT_MAX and not space.counts_violations
             # See `following.py` for lost locks. The savepoints of a branch that goes on must be on its origin.
@@ -259,8 +267,8 @@ class RowTransaction:
                     listing = known_listing(space)
                     if listing is None or listing.has_virtual_table:  # its module is unaware of replays
                         space.file.forget_content()
-                doubtful = self.results_in_doubt(answer.changed) if self.read_tables else []
-                self.move_checking(head, doubtful if is_for_commit else self.results)
+                doubtful = self.results_in_doubt(answer.changed) if tables or not is_for_commit else []
+                self.move_checking(head, doubtful)
         except BaseException:
             locks.release(trail_count)
             raise
@@ -312,9 +320,10 @@ class RowTransaction:
         """Show a version, unless a statement without a log needs the turn."""
         space = self.space
         if self.level != READ_COMMITTED:
-            has_local_tables = space.temporary.exist or space.temporary.has_changes or len(space.engine.db_names()) > 2
-            # Its reads may be unknown, and a rollback to an image of temporary tables would end the branch.
-            if has_local_tables or space.engine.authorizer is not None:
+            # The driver does not find out what the queries of such a connection read.
+            if len(space.engine.db_names()) > 2 or space.engine.authorizer is not None:
+                return False
+            if space.has_temporary and not are_independent(space.schema_of("temp")):
                 return False
         self.show_current()
         return bool(space.head.size_bytes)
@@ -445,6 +454,7 @@ class RowTransaction:
                 (self.orphans.rows, len(self.orphans.rows)),
                 space.defers_all,
                 len(self.trigger_events),
+                len(self.copies),
                 had_log=not self.writes_pages,
             )
         )
@@ -487,9 +497,12 @@ class RowTransaction:
             space.move(space.head)
         self.uses.cut(savepoint.use_count)
         self.trigger_events.cut(savepoint.event_count)
+        del self.copies[savepoint.copy_count :]
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
         if savepoint.had_log and self._can_resume_log(number):
             self._resume_log()
+        elif has_image and self.branch is not None:
+            self.branch = self.branch.restarted(self.orphans)
         self.orphans.rows, count = savepoint.orphans
         self.orphans.rows.cut(count)
         if savepoint.had_log and self.writes_pages:

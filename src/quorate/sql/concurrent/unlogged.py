@@ -11,7 +11,7 @@ from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.runs import find_foreign_key
 from quorate.sql.concurrent.spooled_rows import CollectedRows, collected, joined
-from quorate.sql.concurrent.temporary_tables import writes_only_temporary
+from quorate.sql.concurrent.temporary_tables import BEGINNING, adds_trigger_to_stored, writes_only_temporary
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.results import Outcome
@@ -77,15 +77,29 @@ def write_checked(
         return tx.orphans.checked(partial(run, items), space.is_immediate)
 
 
+def _may_be_temporary(space: Workspace, statement: Statement) -> bool:
+    if statement.verb != "create":
+        return space.temporary.exist and not statement.pragma
+    if not space.temporary.exist and {"temp", "temporary"}.isdisjoint(islice(words_of(statement.text), 3)):
+        return False
+    return not adds_trigger_to_stored(space.schema_of("temp"), statement.text)
+
+
+def maybe_prepare_temporary_on_branch(space: Workspace, statement: Statement, parameters: Any) -> bool:
+    """Prepare for a definition that changes only temporary tables. Return False for others."""
+    if not (_may_be_temporary(space, statement) and writes_only_temporary(space.engine, statement.text, parameters)):
+        return False
+    space.finish_queries()
+    space.temporary.keep_image(BEGINNING)
+    space.temporary.exist = True
+    return True
+
+
 def maybe_prepare_temporary(tx: RowTransaction, statement: Statement, parameters: Any) -> bool:
     """Show a version for a statement that writes only temporary tables, and needs no lock. Return False for others."""
     space = tx.space
     text = statement.text
-    if tx.writes_pages or statement.pragma or not (space.temporary.exist or statement.verb == "create"):
-        return False
-    first_words = list(islice(words_of(text), 3))
-    # A temporary trigger on a stored table would fire in replays.
-    if "trigger" in first_words or not (space.temporary.exist or {"temp", "temporary"}.intersection(first_words)):
+    if tx.writes_pages or not _may_be_temporary(space, statement):
         return False
     space.finish_queries()
     if tx.has_snapshot:

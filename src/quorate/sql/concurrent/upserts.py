@@ -57,7 +57,7 @@ def rewrite_upsert(tokens: Tokens, table: TableFacts, key_columns: list[ColumnFa
 
 
 def tables_of_trigger_upserts(
-    engine: apsw.Connection, schema: Schema, text: str, temporary: Iterable[SchemaEntry] = ()
+    engine: apsw.Connection, schema: Schema, text: str, triggers: Iterable[SchemaEntry]
 ) -> list[str]:
     """Return the tables on which the triggers of a statement run an upsert with a condition.
 
@@ -67,7 +67,7 @@ def tables_of_trigger_upserts(
 
     fired = {one.trigger_or_view for one in query_info(engine, text, actions=True).actions or ()}
     tables = []
-    for tokens in (Tokens(one.sql) for one in (*schema.triggers, *temporary) if one.name in fired):
+    for tokens in (Tokens(one.sql) for one in triggers if one.name in fired):
         for update in _updates(tokens):
             into = max(place for place in tokens.level(0, update.set) if tokens[place] == "into")
             if update.where < update.end and (name := schema.stored_table(tokens.name(into + 1))):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch, table_keys
@@ -12,13 +12,22 @@ from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.runs import UnloggableError
+from quorate.sql.concurrent.temporary_copies import TemporaryCopy, check_copies
 from quorate.sql.concurrent.transaction import RowTransaction
-from quorate.sql.concurrent.unlogged import maybe_prepare_temporary, run_unlogged, write_checked, write_each_checked
+from quorate.sql.concurrent.unlogged import (
+    maybe_prepare_temporary,
+    maybe_prepare_temporary_on_branch,
+    run_unlogged,
+    write_checked,
+    write_each_checked,
+)
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sqlcore import Tokens, messages
+
+_FILLING_VERBS: Final = ("create", "insert", "replace", "with")
 
 
 class WriteScope(Enum):
@@ -59,6 +68,8 @@ class ScopedWrite:
         if maybe_prepare_temporary(tx, self._statement, self._items[0]):
             return WriteScope.NOTHING
         if self._kind is StatementKind.OTHER:
+            if tx.branch and maybe_prepare_temporary_on_branch(self._space, self._statement, self._items[0]):
+                return WriteScope.TABLES
             return WriteScope.DATABASE
         if self._kind is StatementKind.SCHEMA:
             return WriteScope.TABLES
@@ -123,11 +134,25 @@ class ScopedWrite:
             return None
         finally:
             self.has_rolled_back = locking.has_rolled_back
+        if run.plan.writes_temporary:
+            self._note_copies(tx, self._without_clauses()[0])
         if tx.branch is not None:
             marks.hit("sql: a branch locked rows")
             if space.counts_violations and not was_counting:  # see `orphans.py`
                 space.clear_violation_count()
         return Outcome(run.rows, run.plan.columns, run.count if statement.changes_rows else -1)
+
+    def _note_copies(self, tx: RowTransaction, text: str) -> None:
+        """Remember the stored tables from which it fills a temporary one. See `temporary_copies.py`."""
+        space = self._space
+        if not space.locks_sources or self._statement.verb not in _FILLING_VERBS:
+            return
+        plan = space.plans.reads_of(space.engine, text, self._items[0])
+        known = {one.source for one in tx.copies}
+        for table in plan.tables if plan.writes_temporary else ():
+            is_locked = tx.locks.held.get(table) == messages.WRITE or (tx.branch and tx.branch.is_own(table))
+            if table not in known and not is_locked:
+                tx.copies.append(TemporaryCopy(table, space.head.tag))
 
     def lock_tables(self) -> None:
         """Get the locks of the scope TABLES, or else widen that."""
@@ -144,7 +169,11 @@ class ScopedWrite:
         statement = self._statement
         text, _ = self._without_clauses()
         space.check_schema()
+        if tx is not None and space.temporary.exist and self.scope is not WriteScope.DATABASE:
+            self._note_copies(tx, text)
         if self._kind in (StatementKind.SCHEMA, StatementKind.OTHER):
+            if tx is not None:
+                check_copies(tx.copies, tx.locks, text)
             space.note_definition()
         write = partial(run_unlogged, space.engine, statement, text)
         if self._kind is StatementKind.WRITE and tx is not None:
