@@ -7,6 +7,7 @@ import pytest
 from quorate.kernel import milliseconds
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.sim import World, make_env
+from quorate.sim.running import running_incarnation
 from quorate.store import Command, KeyValueStore, MemoryBase
 from quorate.store.state import core
 
@@ -58,3 +59,34 @@ def test_a_listing_tells_the_peers_while_it_passes_many_deleted_keys():
 
     assert store.query(Command(0, [b"KEYS", b"job:*"]), 0) == []
     assert len(notices) >= 2
+
+
+@pytest.mark.parametrize("span_ms", [1_500, 6_000])
+def test_a_script_on_slow_machines_costs_no_election_and_no_link(monkeypatch, span_ms):
+    def spend_slowly(store, element_count):
+        if store.command_element_count % 400 + element_count >= 400:
+            running_incarnation().stall(milliseconds(span_ms // 100))
+        spend(store, element_count)
+
+    async def main():
+        db = cluster.connect(make_env(world.lab))
+        await db.execute("SET", "n", 0)
+        await asyncio.sleep(10)
+        nodes = [server.node for server in cluster.live().values()]
+        terms = [node.first.machine.term for node in nodes]
+        for node in nodes:
+            node.links.on_lost(lost.append)
+        monkeypatch.setattr(KeyValueStore, "spend", spend_slowly)
+        began = world.now
+        await db.execute("EVAL", "for i = 1, 2200 do redis.call('incr', 'n') end", 0)
+        assert world.now - began > milliseconds(span_ms * 3 // 4)
+        await asyncio.sleep(15)
+        await db.close()
+        assert ([node.first.machine.term for node in nodes], lost) == (terms, [])
+
+    spend = KeyValueStore.spend
+    lost = []
+    with World(1) as world:
+        cluster = SimCluster(world, node_count=3)
+        cluster.start()
+        world.run(main())

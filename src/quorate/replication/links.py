@@ -108,6 +108,7 @@ class Links:
         # Called repeatedly while a peer is busy with a long frame; and when this node last said that it is.
         self.on_busy: Callable[[NodeId], None] = lambda _node: None
         self._busy_at = Instant(env.clock.now() - 3 * _BUSY_SPAN)
+        self._ticked_at = env.clock.now()
         self._outgoing: dict[NodeId, list[bytes]] = {}
         self._listener: Listener | None = None
         self._timer: Timer | None = None
@@ -325,8 +326,11 @@ class Links:
         now = self.env.clock.now()
         # The peers store the same long frames as this node, and may pause for that.
         silence_timeout = self.config.silence_timeout * (3 if now - self._busy_at < 3 * _BUSY_SPAN else 1)
+        # After such long work in one piece, the pings of the peers are still unread.
+        has_worked = self._busy_at - self._ticked_at > self.config.silence_timeout
+        self._ticked_at = now
         for connection in list(self._connections.values()):
-            if now - connection.heard_at > silence_timeout:
+            if now - connection.heard_at > silence_timeout and not has_worked:
                 log.info("node %d: closing the link to node %d, which is silent", self.env.node, connection.node)
                 connection.close()
             else:

@@ -57,6 +57,7 @@ from quorate.server.part import Lanes, Part, PartContext, Seat
 from quorate.server.raft_recovery import SYSTEM_DB, Mark, mark_of, open_state
 from quorate.server.reconfiguration import Reconfiguration
 from quorate.server.short_writes import ShortWrites
+from quorate.server.slow_commands import SlowCommandWatch
 from quorate.server.space import DISK_FULL, majority_short
 from quorate.storage import Base, Snapshot
 from quorate.store import (
@@ -99,6 +100,7 @@ class Replica(Part):
         super().__init__(context, group_id, base)
         self.state = self.make_state(base)
         self.state.on_slow = context.links.announce_busy
+        self.state.on_expensive = SlowCommandWatch(context.env.clock.now, context.links.announce_busy).on_expensive
         self._lock = asyncio.Lock()
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None

@@ -158,6 +158,8 @@ class StoreCore(ABC, Generic[S]):
         self.on_tenure: Callable[[bytes], None] = lambda _name: None
         # Called before a command does work that may take as long as an election timeout; the same rule applies.
         self.on_slow: Callable[[], None] = lambda: None
+        # Called at each earlier step of an expensive command, with whether that is the first call for it.
+        self.on_expensive: Callable[[bool], None] = lambda _is_first: None
         # Called when `slices` has a command; the same rule applies. The host or `proceed` runs it.
         self.on_long: Callable[[], None] = lambda: None
         # Called when a command was parked or has had a step / with its id, itself and its reply at its end. The same
@@ -270,6 +272,8 @@ class StoreCore(ABC, Generic[S]):
                 self._entry_element_count += element_count
             if count > SLOW_ELEMENT_COUNT:  # again and again, because peers wait only briefly after each call
                 self.on_slow()
+            else:
+                self.on_expensive(self.command_element_count <= EXPENSIVE_ELEMENT_COUNT)
         self.command_element_count = count
         self.element_count += element_count
 
