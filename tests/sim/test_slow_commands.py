@@ -1,10 +1,12 @@
 """A leader that is silent while it works on a costly command keeps its place, because it tells its peers first."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 from quorate.kernel import milliseconds
+from quorate.kernel.errors import TimedOut
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.sim import World, make_env
 from quorate.sim.running import running_incarnation
@@ -65,7 +67,7 @@ def test_a_listing_tells_the_peers_while_it_passes_many_deleted_keys():
 def test_a_script_on_slow_machines_costs_no_election_and_no_link(monkeypatch, span_ms):
     def spend_slowly(store, element_count):
         if store.command_element_count % 400 + element_count >= 400:
-            running_incarnation().stall(milliseconds(span_ms // 100))
+            running_incarnation().stall(milliseconds(15))  # as measured with cold keys on an overloaded machine
         spend(store, element_count)
 
     async def main():
@@ -78,9 +80,11 @@ def test_a_script_on_slow_machines_costs_no_election_and_no_link(monkeypatch, sp
             node.links.on_lost(lost.append)
         monkeypatch.setattr(KeyValueStore, "spend", spend_slowly)
         began = world.now
-        await db.execute("EVAL", "for i = 1, 2200 do redis.call('incr', 'n') end", 0)
+        with contextlib.suppress(TimedOut):  # the longer script outlasts the timeout of a request
+            await db.execute("EVAL", "for i = 1, ARGV[1] do redis.call('incr', 'n') end", 0, span_ms * 3 // 2)
         assert world.now - began > milliseconds(span_ms * 3 // 4)
         await asyncio.sleep(15)
+        assert int(await db.execute("GET", "n")) == span_ms * 3 // 2
         await db.close()
         assert ([node.first.machine.term for node in nodes], lost) == (terms, [])
 
