@@ -240,6 +240,53 @@ def test_an_id_that_a_temporary_trigger_has_seen_stays(site, new_id):
     ]
 
 
+@pytest.mark.parametrize("between", ["SELECT 1", MAKE, "PRAGMA user_version = 2"])
+@pytest.mark.parametrize("removal", ["DROP TABLE shops", "DELETE FROM shops"])
+def test_only_an_outdated_copy_stops_a_removal(pair, between, removal):
+    one, other = pair
+    run(one, COPY, "BEGIN", "UPDATE copied SET n = (SELECT max(n) FROM shops)")
+    other.execute(ADD)
+    run(one, between, "ALTER TABLE notes RENAME n TO shops" if between == MAKE else "SELECT 1")
+    with pytest.raises(SerializationFailure, match="since it was copied"):
+        one.execute(removal)
+    with pytest.raises(sqlite3.Error):
+        one.execute("SELECT * FROM shops")
+    run(one, "ROLLBACK", "DROP TABLE copied", "BEGIN", COPY)
+    other.execute(NOTE)
+    assert run(one, between, removal, "COMMIT", "SELECT sum(n) FROM copied") == [(4,)]
+
+
+@pytest.mark.parametrize(
+    "view",
+    [
+        "SELECT * FROM shops WHERE random() IS NOT NULL ORDER BY id",
+        "SELECT id, 1 / n AS n FROM shops WHERE n > 0 ORDER BY id",
+        "WITH known AS (SELECT id FROM notes) SELECT id, n FROM shops JOIN known USING (id)",
+        "SELECT id, n FROM notes JOIN (SELECT id, random() AS luck FROM shops) AS s USING (id)",
+    ],
+)
+def test_a_queue_on_a_view_locks_only_the_row_that_it_takes(pair, view):
+    one, other = pair
+    one.execute(f"CREATE VIEW due AS {view}")
+    lock = "LIMIT 1 FOR UPDATE OF due SKIP LOCKED"
+    for query, row in {
+        f"SELECT * FROM due {lock}": (1, 1),
+        f"SELECT due.*, 7 FROM due {lock}": (1, 1, 7),
+        f"SELECT notes.n + 1, due.* FROM due JOIN notes USING (id) ORDER BY 1 {lock}": (2, 1, 1),
+        f"UPDATE notes SET n = 5 WHERE id = (SELECT id FROM due {lock}) RETURNING id": (1,),
+    }.items():
+        assert run(one, "BEGIN", query) == [row]
+        assert run(other, "SELECT id FROM shops FOR UPDATE SKIP LOCKED") == [(2,)], query
+        one.execute("ROLLBACK")
+
+
+def test_a_view_with_a_typed_aggregate_cannot_be_locked(typed):
+    one, *_ = typed
+    one.execute("CREATE VIEW total AS SELECT sum(n::numeric) AS n FROM shops")
+    with pytest.raises(sqlite3.NotSupportedError, match="aggregates"):
+        one.execute("SELECT * FROM total FOR UPDATE")
+
+
 def test_a_view_that_groups_can_be_locked_only_if_it_is_temporary(pair):
     one, other = pair
     run(one, "CREATE VIEW total AS SELECT sum(n) AS n FROM shops", "CREATE TEMP VIEW own AS SELECT * FROM total")

@@ -10,6 +10,7 @@ its OFFSET outside. A plain subquery in FROM is part of the query around it, so 
 
 import re
 from collections.abc import Iterator
+from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -103,6 +104,9 @@ class LockingRewrite:
         self._engine, self._schema, self._tokens = engine, schema, tokens
         self._prefix = without_clauses(tokens.text(0, verb_place))
         self._common_tables = list(_common_tables(tokens))
+        self._view_spans = [
+            range(opening, end) for opening, end in tokens.closing.items() if tokens.has(end + 1, f"as {VIEW_QUERY}")
+        ]
         # The opening parentheses of the subqueries that were rewritten with the query around them.
         self._merged: set[int] = set()
         for place in range(len(tokens)):
@@ -200,6 +204,9 @@ class LockingRewrite:
         has_star = any(tokens[after - 1] == "*" for _, after in items)
         # A star also selects the identities of a merged subquery, and these have to be the last columns.
         may_merge = not has_star or len(items) == len(sources) == 1
+        if not may_merge and self._maybe_spell_stars(select, origin, sources):
+            may_merge = True
+            has_star = False
         added: list[str] = []
         for place, alias in sources:
             mine = [clause._replace(names=[]) for clause in clauses if not clause.names or alias in clause.names]
@@ -244,8 +251,40 @@ class LockingRewrite:
         """Return whether a subquery only joins, filters and computes. That of a view may also sort."""
         tokens = self._tokens
         end = tokens.closing[opening]
-        barriers = ("limit", "for") if tokens.has(end + 1, f"as {VIEW_QUERY}") else ("order", "limit", "for")
-        return tokens[opening + 1] == "select" and tokens.find(barriers, opening + 1, end) == end
+        if self._is_in_view(opening):
+            rest = tokens.words[tokens.find(("limit", "for"), opening + 1, end) : end]
+            return tokens[opening + 1] in ("select", "with") and "".join(rest) in ("", "".join(_FENCE.lower().split()))
+        return tokens[opening + 1] == "select" and tokens.find(("order", "limit", "for"), opening + 1, end) == end
+
+    def _is_in_view(self, place: int) -> bool:
+        return any(place in span for span in self._view_spans)
+
+    def _maybe_spell_stars(self, select: int, origin: int, sources: list[tuple[int, str]]) -> bool:
+        """Replace the stars of a query with the columns of its views. Return False if it has other subqueries."""
+        tokens = self._tokens
+        columns = {alias: f"{quoted(alias)}.*" for _, alias in sources}
+        subqueries = [(place, alias) for place, alias in sources if tokens[place] == "("]
+        if not subqueries or len(columns) < len(sources):
+            return False
+        for place, alias in subqueries:
+            if tokens[place + 2] != VIEW_QUERY:
+                return False
+            items = self._items(place + 1, self._origin(place + 1, tokens.closing[place]))
+            columns[alias] = ", ".join(f"{quoted(alias)}.{tokens.spelled(after - 1)}" for _, after in items)
+        stars = [after - 1 for _, after in self._items(select, origin) if tokens[after - 1] == "*"]
+        joins = (at for at in range(origin, tokens.find((")",), origin)) if tokens[at] in ("using", "natural"))
+        shares_columns = any(all(not place < at < tokens.closing[place] for place, _ in subqueries) for at in joins)
+        for star in stars:
+            if tokens[star - 1] != "." and shares_columns:
+                return False
+            if tokens[star - 1] == "." and tokens.name(star - 2) not in columns:
+                return False
+        for star in stars:
+            if tokens[star - 1] == ".":
+                tokens.texts[star - 2 : star + 1] = ["", "", f" {columns[tokens.name(star - 2)]} "]
+            else:
+                tokens.texts[star] = f" {', '.join(columns.values())} "
+        return True
 
     def _limit_with_offset(self, select: int, end: int) -> int | None:
         """Return the place of LIMIT if it has an offset, which SQLite also takes before a comma."""
@@ -256,12 +295,17 @@ class LockingRewrite:
     def _hidden_names(self, number: int) -> list[str]:
         return [f"quorate_{number}_{at}" for at in range(len(self.targets[number].table.identity))]
 
+    @cached_property
+    def _aggregate_names(self) -> set[str]:
+        return {name for name, _, kind, *_ in self._engine.execute("PRAGMA function_list") if kind != "s"}
+
     def _aggregates(self, start: int, end: int) -> bool:
         tokens = self._tokens
         for place in tokens.level(start, end):
             if tokens[place] == "(" and tokens[place + 1] not in ("select", "with"):
                 name, closing = tokens[place - 1], tokens.closing[place]
-                is_scalar = not _AGGREGATE.fullmatch(name) or (name in ("min", "max") and len(tokens.items(place)) > 1)
+                is_known = _AGGREGATE.fullmatch(name) or (self._is_in_view(place) and name in self._aggregate_names)
+                is_scalar = not is_known or (name in ("min", "max") and len(tokens.items(place)) > 1)
                 if not is_scalar or tokens[closing + 1] == "over" or self._aggregates(place + 1, closing):
                     return True
         return False

@@ -23,7 +23,7 @@ from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.stored_runs import StoredRun
-from quorate.sql.concurrent.temporary_copies import TemporaryCopy
+from quorate.sql.concurrent.temporary_copies import TemporaryCopy, check_copies, renewed
 from quorate.sql.concurrent.temporary_tables import BEGINNING, are_independent
 from quorate.sql.concurrent.transaction_marks import Savepoint, ShownResult
 from quorate.sql.concurrent.visits import Visit
@@ -369,9 +369,11 @@ class RowTransaction:
         space, session, locks = self.space, self.space.session, self.locks
         trail_count = len(locks.trail)
         try:
-            if locks.held:
+            if locks.held or self.copies:
                 marks.hit("sql: a transaction with row locks took the turn")
                 locks.ask(messages.LockRequest(keys=dict(WHOLE_DATABASE)))
+                if self.copies:
+                    self.copies = renewed(self.copies, locks, current_head(session).tag)
             else:
                 locks.release(0)
             head = locks.wait_for_turn()
@@ -387,6 +389,11 @@ class RowTransaction:
             locks.release(trail_count)
             raise
         self.has_turn = self.has_snapshot = True
+
+    def check_removal(self, text: str) -> None:
+        """Fail if a statement removes rows that its temporary copies lack."""
+        if self.copies:
+            check_copies(self.copies, self.locks, text, self.space.head.tag if self.has_turn else None)
 
     # -- deferrable constraints --------
 

@@ -12,7 +12,7 @@ from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.runs import UnloggableError
-from quorate.sql.concurrent.temporary_copies import TemporaryCopy, check_copies
+from quorate.sql.concurrent.temporary_copies import TemporaryCopy
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.unlogged import (
     maybe_prepare_temporary,
@@ -27,7 +27,7 @@ from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sqlcore import Tokens, messages
 
-_FILLING_VERBS: Final = ("create", "insert", "replace", "with")
+_FILLING_VERBS: Final = ("create", "insert", "replace", "update", "with")
 
 
 class WriteScope(Enum):
@@ -134,6 +134,8 @@ class ScopedWrite:
             return None
         finally:
             self.has_rolled_back = locking.has_rolled_back
+        if statement.verb == "delete":
+            tx.check_removal(statement.text)
         if run.plan.writes_temporary:
             self._note_copies(tx, self._without_clauses()[0])
         if tx.branch is not None:
@@ -171,9 +173,9 @@ class ScopedWrite:
         space.check_schema()
         if tx is not None and space.temporary.exist and self.scope is not WriteScope.DATABASE:
             self._note_copies(tx, text)
+        if tx is not None:
+            tx.check_removal(text)
         if self._kind in (StatementKind.SCHEMA, StatementKind.OTHER):
-            if tx is not None:
-                check_copies(tx.copies, tx.locks, text)
             space.note_definition()
         write = partial(run_unlogged, space.engine, statement, text)
         if self._kind is StatementKind.WRITE and tx is not None:

@@ -2,6 +2,7 @@
 
 import sqlite3
 
+from quorate.sql.concurrent.locked_views import VIEW_QUERY
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
@@ -163,7 +164,10 @@ def _table(item: nodes.FromItem, name: str, scope: Scope, *, is_hidden: bool) ->
     if not scope.unit.is_stored and scope.unit.relations is not None:
         _require_populated(relations_below(relation, scope.unit.relations))
     if relation.query and (rows := _expanded_view(item, relation, scope)):
-        text, source = _derived(f"({rows.subquery()})", rows.columns, alias, scope, is_hidden=is_hidden)
+        query = rows.subquery()
+        if scope.unit.has_locking_clause:
+            query = f"SELECT * FROM ({query}) AS {VIEW_QUERY}"
+        text, source = _derived(f"({query})", rows.columns, alias, scope, is_hidden=is_hidden)
         source.original = relation
         return text, source
     if relation.query and _is_kept_apart(relation, scope.unit):
@@ -261,6 +265,8 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     all_nodes = list(nodes_of_view(view, unit.relations))
     follows_session = any(depends_on_session(one, unit) for one in below)
     needs_source = follows_session or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
+    if volatility and unit.has_locking_clause:  # the clause would not reach a subquery that the stored text keeps
+        needs_source = True
     gains = unit.has_fast_forms or may_have_late_terms(all_nodes)
     if not needs_source and not (gains and is_as_stored(view, unit)):
         return None
