@@ -158,10 +158,10 @@ def test_an_aborted_migration_has_no_locks(typed, level):
     assert one.execute("ROLLBACK; SELECT sum(n), sum(m) FROM shops LEFT JOIN new ON true").fetchone() == (4, None)
 
 
-def test_two_connections_create_the_same_temporary_table_with_a_sequence(site, typed):
-    one, other, _ = typed
+def test_two_connections_create_the_same_temporary_table_with_a_sequence(typed):
+    one, other, impatient = typed
     text = "CREATE TEMP TABLE own (n serial); INSERT INTO own DEFAULT VALUES RETURNING n"
     one.execute(f"BEGIN; {text}")
-    waiting = queued(site, other, text, 1)
+    assert impatient.execute(text).fetchall() == [(1,)]
     one.execute("COMMIT")
-    assert waiting.result().fetchall() == [(1,)]
+    assert other.execute("SELECT * FROM pg_sequences WHERE sequencename LIKE 'own%'").fetchall() == []

@@ -302,3 +302,51 @@ def test_a_common_table_does_not_replace_the_table_of_a_locked_view(site):
     assert run(site.plain, "SELECT * FROM main.shown WHERE id = 1 FOR UPDATE") == [(1, 11, 1)]
     with pytest.raises(sqlite3.NotSupportedError, match="beside the common table t"):
         site.plain.execute("WITH t (id, n) AS (VALUES (0, 0)) SELECT * FROM shown FOR UPDATE")
+
+
+def test_a_star_keeps_the_odd_column_names_of_a_locked_view(site):
+    site.plain.execute('CREATE VIEW shown (n, "n + 1", "order") AS SELECT n, 0, id FROM t')
+    assert run(site.plain, "SELECT shown.*, 7 FROM shown WHERE n = 10 FOR UPDATE") == [(10, 0, 1, 7)]
+
+
+STAGING = [
+    "CREATE INDEX ON staged (n)",
+    "CREATE UNIQUE INDEX own ON staged (id); DROP INDEX own",
+    "ANALYZE staged",
+    "TRUNCATE staged RESTART IDENTITY",
+    "ALTER TABLE staged ADD later bigserial",
+    "ALTER TABLE staged ADD PRIMARY KEY (id)",
+    "ALTER TABLE staged ALTER id TYPE bigint, ALTER n SET NOT NULL",
+    "ALTER TABLE staged ADD CONSTRAINT own CHECK (n > 0) NOT VALID; ALTER TABLE staged VALIDATE CONSTRAINT own",
+    "ALTER TABLE staged DROP id",
+    "ALTER TABLE staged RENAME n TO m; ALTER TABLE staged RENAME TO other",
+    "ALTER SEQUENCE staged_id_seq RESTART 7 CACHE 5; SELECT setval('staged_id_seq', 9)",
+    "ALTER SEQUENCE staged_id_seq RENAME TO own",
+    "COMMENT ON TABLE staged IS 'own'",
+    "LOCK TABLE staged",
+    "CREATE TEMP VIEW own AS SELECT * FROM staged; DROP VIEW own",
+    "CREATE TEMP TABLE own (id serial PRIMARY KEY); ALTER TABLE staged ADD c int REFERENCES own; DROP TABLE own CASCADE",
+    "DROP TABLE staged",
+    "DROP TABLE IF EXISTS absent",
+]
+
+
+@pytest.mark.parametrize("text", STAGING)
+def test_work_on_a_staging_table_stops_nobody(typed, text):
+    one, _, impatient = typed
+    create = "CREATE TEMP TABLE staged (id serial, n int); INSERT INTO staged (n) SELECT n FROM shops"
+    for sql in (one, impatient):
+        sql.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {create}; {text}")
+    assert run(impatient, f"{ADD} RETURNING n") == [(2,)]
+    for sql in (impatient, one):
+        sql.execute("COMMIT")
+
+
+def test_a_temporary_sequence_gives_no_value_to_a_permanent_table(typed):
+    one, other, _ = typed
+    one.execute("CREATE TEMP TABLE a_b (c serial); INSERT INTO a_b DEFAULT VALUES")
+    other.execute("CREATE TABLE a (b_c serial)")
+    with pytest.raises(sqlite3.NotSupportedError, match="both a temporary table and the permanent"):
+        one.execute("INSERT INTO a DEFAULT VALUES")
+    one.execute("DROP TABLE a_b; CREATE TEMP TABLE a_b (c serial); INSERT INTO a_b DEFAULT VALUES")
+    assert run(one, "INSERT INTO a DEFAULT VALUES RETURNING *") == [(1,)]

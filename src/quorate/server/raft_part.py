@@ -99,8 +99,7 @@ class Replica(Part):
     def __init__(self, context: PartContext, group_id: GroupId, base: Base) -> None:
         super().__init__(context, group_id, base)
         self.state = self.make_state(base)
-        self.state.on_slow = context.links.announce_busy
-        self.state.on_expensive = SlowCommandWatch(context.env.clock.now, context.links.announce_busy).on_expensive
+        SlowCommandWatch(context.env.clock.now, context.links.announce_busy).watch(self.state)
         self._lock = asyncio.Lock()
         # Set while a backup program follows the log.
         self.on_committed: Callable[[Sequence[Entry]], None] | None = None

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel import Instant, milliseconds
+from quorate.store import KeyValueStore
 
 # Well below an election timeout. An earlier notice would delay failovers under ordinary load.
 _SLOW: Final = milliseconds(100)
@@ -17,8 +18,12 @@ class SlowCommandWatch:
         self._announce_busy = announce_busy
         self._began_at = Instant(0)
 
-    def on_expensive(self, is_first: bool) -> None:  # noqa: FBT001 - a callback of the store
-        """Handle a step of such a command."""
+    def watch(self, store: KeyValueStore) -> None:
+        """Follow the commands of a store. One with a very high cost is announced at once."""
+        store.on_slow = self._announce_busy
+        store.on_expensive = self._on_expensive
+
+    def _on_expensive(self, is_first: bool) -> None:  # noqa: FBT001 - a callback of the store
         if is_first:
             self._began_at = self._now()
         elif self._now() - self._began_at > _SLOW:

@@ -292,6 +292,51 @@ ALTER TABLE x ADD b int DEFAULT 1, ALTER a TYPE numeric(20,2)
 SELECT * FROM x
 DROP TABLE x
 
+-- temporary sequences
+CREATE TEMP TABLE x (id serial, down smallint GENERATED ALWAYS AS IDENTITY (INCREMENT -2 MINVALUE -5 CYCLE), a int CHECK (a > 0))
+INSERT INTO x (a) SELECT generate_series(1, 4) RETURNING *
+INSERT INTO x (a) VALUES (0)
+SELECT currval('x_id_seq'), nextval('x_id_seq'), lastval()
+SELECT sequencename, last_value FROM pg_sequences ORDER BY 1
+SELECT relname, relkind, relpersistence FROM pg_class WHERE relnamespace = pg_my_temp_schema() ORDER BY 1
+BEGIN; SELECT nextval('x_id_seq'); TRUNCATE x RESTART IDENTITY; INSERT INTO x (a) VALUES (1); ROLLBACK
+INSERT INTO x (a) VALUES (5) RETURNING *
+BEGIN; DROP TABLE x; CREATE TEMP TABLE x (id serial); INSERT INTO x DEFAULT VALUES; ROLLBACK
+ALTER SEQUENCE x_id_seq INCREMENT 10 MAXVALUE 30
+INSERT INTO x (a) VALUES (6) RETURNING *
+SELECT setval('x_id_seq', 31)
+SELECT setval('x_id_seq', 25, false)
+ALTER SEQUENCE x_id_seq RENAME TO renamed
+INSERT INTO x (a) VALUES (7) RETURNING *
+INSERT INTO x (a) VALUES (8)
+ALTER TABLE x ADD later bigserial
+ALTER TABLE x DROP id, ALTER down RESTART, ALTER down TYPE bigint
+ALTER TABLE x ADD PRIMARY KEY (later)
+INSERT INTO x (a) VALUES (9)
+SELECT * FROM x ORDER BY later
+TRUNCATE x RESTART IDENTITY
+INSERT INTO x (a) VALUES (1) RETURNING *
+DROP TABLE x
+SELECT sequencename FROM pg_sequences
+
+-- temporary sequences of keys
+CREATE TEMP TABLE x (id serial PRIMARY KEY, a int)
+CREATE TABLE t (id serial PRIMARY KEY)
+SELECT setval('t_id_seq', 40)
+INSERT INTO t DEFAULT VALUES RETURNING id
+ALTER SEQUENCE t_id_seq RESTART 50
+SELECT nextval('t_id_seq'), nextval('t_id_seq')
+INSERT INTO t DEFAULT VALUES RETURNING id
+ALTER SEQUENCE x_id_seq RESTART 7
+INSERT INTO x (a) VALUES (1), (2) RETURNING id
+SELECT sequencename, last_value FROM pg_sequences ORDER BY 1
+DELETE FROM x
+ALTER TABLE x ALTER a TYPE text
+INSERT INTO x DEFAULT VALUES RETURNING id
+ALTER TABLE x DROP CONSTRAINT x_pkey
+INSERT INTO x DEFAULT VALUES RETURNING id
+DROP TABLE x
+
 -- terms
 CREATE EXTENSION pg_trgm
 CREATE TABLE t (id int PRIMARY KEY, value text, tags int[], doc jsonb)

@@ -270,7 +270,7 @@ class LockingRewrite:
             if tokens[place + 2] != VIEW_QUERY:
                 return False
             items = self._items(place + 1, self._origin(place + 1, tokens.closing[place]))
-            columns[alias] = ", ".join(f"{quoted(alias)}.{tokens.spelled(after - 1)}" for _, after in items)
+            columns[alias] = ", ".join(f"{quoted(alias)}.{quoted(tokens.spelled(after - 1))}" for _, after in items)
         stars = [after - 1 for _, after in self._items(select, origin) if tokens[after - 1] == "*"]
         joins = (at for at in range(origin, tokens.find((")",), origin)) if tokens[at] in ("using", "natural"))
         shares_columns = any(all(not place < at < tokens.closing[place] for place, _ in subqueries) for at in joins)

@@ -292,6 +292,7 @@ class StatementRunner:
         elif what == "temp" and self.connection._has_local_tables():
             query = (
                 "SELECT type, name FROM temp.sqlite_schema WHERE type IN ('table', 'view') AND name NOT GLOB 'sqlite_*'"
+                " ORDER BY type"  # a table drops the views that define its sequences
             )
             while found := self.connection.engine.execute(query).fetchall():
                 kind, name = map(str, found[0])

@@ -39,6 +39,7 @@ from quorate.sql.typed.sequence_connection import SequenceConnection
 from quorate.sql.typed.settings import SessionSettings
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
+from quorate.sql.typed.temporary_sequences import TemporarySequences
 from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
 from quorate.sqlvalues import library, sql_error
@@ -129,6 +130,7 @@ class ConnectionFunctions:
         # See `transaction_commands.py`.
         self.is_strict = False
         self.last_values = LastValues()
+        self.temporary_sequences = TemporarySequences()
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
         self._apart = SequenceConnection(connect, self._driver)
         # Returns the schema that the running statement sees. Each typed connection sets it.
@@ -236,7 +238,11 @@ class ConnectionFunctions:
             from quorate.sql.typed.system.loading import current_snapshot
 
             catalog = (self.shown_catalog or self._catalog)()
-            self._system = current_snapshot(self._system, catalog, self._engine, self._session, self.settings)
+            driver = self._driver()
+            temporary = {} if driver is None else self.temporary_sequences.rows(driver.space)
+            self._system = current_snapshot(
+                self._system, catalog, self._engine, self._session, self.settings, temporary
+            )
             self._is_system_current = True
         source: CatalogSource = self._system
         return source
@@ -335,6 +341,11 @@ class ConnectionFunctions:
         """Run `nextval`, or `setval` for a value and whether it counts as used."""
         self.settings.require_writable("setval()" if position else "nextval()")
         name = Reader(spelled).table_name()
+        driver = self._driver()
+        if driver is not None and (value := self.temporary_sequences.step(driver.space, name, position)) is not None:
+            if not position or position[1]:
+                self.last_values.note_call(name, value, is_next=not position, is_of_ids=False)
+            return value
         recorded_count = self._recorded_count()
         is_here = self._has_locked(sequences.TABLE, sequences.key_of_sequence(name))
         if position or is_here:

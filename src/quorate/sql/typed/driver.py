@@ -123,6 +123,7 @@ class TypedDriver:
         self.driver, self._connection, self._space = driver, connection, driver.space
         assert isinstance(driver.companion, ConnectionFunctions), "the library is installed"
         self._settings, self._last_values = driver.companion.settings, driver.companion.last_values
+        self.temporary_sequences = driver.companion.temporary_sequences
         self._functions = driver.companion
         driver.space.session.heeds_locks = True
         weak = weakref.proxy(self)

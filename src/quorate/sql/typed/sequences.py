@@ -77,8 +77,8 @@ class SequenceStore(Protocol):
     def maybe_lock(self, *names: str) -> bool:
         """Lock some sequences. Return False if another definition may have committed since `read`."""
 
-    def write(self, sql: str, parameters: Any = ()) -> list[Any]:
-        """Change the rows of locked sequences."""
+    def write(self, name: str, row: SequenceRow | None, *, restarts: bool) -> None:
+        """Create or replace a locked sequence, or for None drop it. Unless it restarts, it keeps its position."""
 
 
 DEFINITION: Final = (
@@ -135,10 +135,10 @@ def missing_sequence(name: str) -> Exception:
     return sql_error("42P01", f'sequence "{name}" does not exist')
 
 
-def set_last_id(run: Run, table: str, last: int) -> None:
+def set_last_id(run: Run, table: str, last: int, schema: str = "main") -> None:
     """Move the sequence of a key that is the id of its row. New ids are also above all that exist."""
-    if not run("UPDATE sqlite_sequence SET seq = ?2 WHERE name = ?1 RETURNING 1", (table, last)):
-        run("INSERT INTO sqlite_sequence VALUES (?, ?)", (table, last))
+    if not run(f"UPDATE {schema}.sqlite_sequence SET seq = ?2 WHERE name = ?1 RETURNING 1", (table, last)):
+        run(f"INSERT INTO {schema}.sqlite_sequence VALUES (?, ?)", (table, last))
 
 
 def define_sequence(
@@ -180,10 +180,7 @@ def define_sequence(
                     raise sql_error("42P07", f'relation "{row.name}" already exists')
             if not store.maybe_lock(name, name if row is None else row.name):
                 return define_sequence(store, text, table_of, dropped)
-            (current,) = store.write(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
-            if row is not None:
-                position = row[-2:] if current is None or "restart" in reader.words else current
-                store.write(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
+            store.write(name, row, restarts="restart" in reader.words)
     return changes
 
 

@@ -76,13 +76,13 @@ def _table_name(reader: Reader) -> str:
 
 
 def _tables_of(name: str, catalog: Catalog) -> list[str]:
-    """Return a table, or a view and all that it reads."""
+    """Return a table, or a view and all that it reads. No other connection can use temporary ones."""
     if (relation := catalog.relation(folded(name))) is None:
         raise sql_error("42P01", f'relation "{name}" does not exist')
     is_view = catalog.by_name[folded(name)].kind == "view"
     if relation.is_materialized or (is_view and not relation.query):
         raise sql_error("42809", f'cannot lock relation "{name}"; lock the tables that it reads')
-    return [one.name for one in relations_below(relation, catalog)]
+    return [one.name for one in relations_below(relation, catalog) if folded(one.name) not in catalog.temporary_names]
 
 
 def _take_from_readers(tx: RowTransaction, request: messages.LockRequest, tables: list[str]) -> None:

@@ -93,7 +93,8 @@ class Alteration:
             self._rename(parser)
         elif parser.take("validate constraint"):
             constraint = self._constraint(parser.name())
-            self._editor.lock(keys=[constraint.parent + messages.REMOVALS] * bool(constraint.parent))
+            if constraint.parent:
+                self._editor.lock(keys=[constraint.parent + messages.REMOVALS])
             validate(self._editor, self._name, constraint)
             self.relabel(constraint.name, is_valid=True)
         elif parser.take("alter constraint"):

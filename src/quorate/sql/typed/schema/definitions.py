@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.sql.concurrent.deferrals import ALL, reference_name
 from quorate.sql.concurrent.options import READ_COMMITTED
+from quorate.sql.concurrent.transaction import current_head
 from quorate.sql.typed.routines import function_definitions, trigger_definitions
 from quorate.sql.typed.schema import indexes, named, tables, views
 from quorate.sql.typed.schema.alterations import Alteration
@@ -162,7 +163,7 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     if table and (trigger := trigger_definitions.find_trigger(editor, table, names[0])):
         trigger_definitions.remove_trigger(editor, trigger)
         return
-    if may_lack and editor.tx.level == READ_COMMITTED and not _existing(editor, kind, names, table):
+    if may_lack and not _existing(editor, kind, names, table) and _shows_current_schema(editor):
         return  # a lock would make the rest of the transaction a migration, as often before CREATE TEMP TABLE
     if not (is_concurrent and _maybe_spare_writers(editor, names)):
         _lock_owners(editor, names, kind)
@@ -183,6 +184,13 @@ def _drop(editor: Editor, parser: DefinitionParser) -> None:
     else:
         for name in names:
             _drop_one(editor, kind, name, cascades=cascades)
+
+
+def _shows_current_schema(editor: Editor) -> bool:
+    space = editor.tx.space
+    if editor.tx.level == READ_COMMITTED:
+        return True
+    return editor.guarded(lambda: current_head(space.session)).schema == space.head.schema
 
 
 def _existing(editor: Editor, kind: str, names: list[str], table: str) -> set[str]:
@@ -231,7 +239,7 @@ def _comment(editor: Editor, parser: DefinitionParser) -> None:
     elif kind == "constraint" and parser.expect("on"):
         name = parser.table_name()
     text = "" if parser.expect("is null", "is") == "is null" else parser.string()
-    editor.lock()
+    editor.lock_definition_of(name)
     if kind == "constraint":
         Alteration(editor, name).relabel(part, comment=text)
     elif kind == "index":

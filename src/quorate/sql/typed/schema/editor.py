@@ -24,6 +24,7 @@ from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.recreation import SchemaEdits, is_large, maybe_recreate
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
+from quorate.sql.typed.temporary_sequences import TemporarySequences
 from quorate.sqlcore import (
     DEFERS,
     SchemaListing,
@@ -46,6 +47,7 @@ _KEYS: Final = """SELECT list.name, part.name, part.desc, lower(part.coll)
 class DefinitionSite(Protocol):
     """What definitions need of a typed connection."""
 
+    temporary_sequences: TemporarySequences
     # Set by a definition that has stored the rows of a query.
     selected_count: int
 
@@ -218,6 +220,13 @@ class Editor:
         if is_first and len(names) < len(tables):
             self.lock(*tables)
 
+    def lock_definition_of(self, name: str) -> None:
+        """Like `lock`, for a change of a table or index that lets its writers go on."""
+        if self.schema_of(name) == "temp":
+            self.begin_temporary()
+        else:
+            self.lock()
+
     def begin_temporary(self) -> None:
         """In place of `lock`, for what only this connection sees."""
         if self.engine.pragma("query_only"):
@@ -266,6 +275,8 @@ class Editor:
 
     def require_format_3(self, what: str) -> None:
         """Raise the format in this transaction, for something that earlier clients would skip or misread."""
+        if self._is_temporary and self.has_format_3:
+            return
         self.lock()
         if not self.has_library:
             raise _needs_upgrade(what)

@@ -12,7 +12,7 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.texts import chosen_name
-from quorate.sql.typed.sequences import IdsChange, all_sequences
+from quorate.sql.typed.sequences import IdsChange, SequenceRow, all_sequences
 from quorate.sql.typed.syntax import Reader, literal, unsupported
 from quorate.sqlcore import folded, quoted
 from quorate.sqlvalues import sql_error
@@ -24,6 +24,33 @@ _PLAIN: Final = re.compile(
     r"|maxvalue (?:32767|2147483647|9223372036854775807)\b|cache \d++|no \w++))*+\s*",
     re.IGNORECASE,
 )
+
+
+class TemporaryStore:
+    """The `SequenceStore` for the columns of temporary tables."""
+
+    def __init__(self, editor: Editor) -> None:
+        self._editor = editor
+        self._sequences = editor.site.temporary_sequences
+        self.is_strict = editor.site.is_strict
+
+    def read(self) -> dict[str, SequenceRow]:
+        """See `SequenceStore`."""
+        return self._sequences.rows(self._editor.tx.space)
+
+    def maybe_lock(self, *_names: str) -> bool:
+        """See `SequenceStore`. No other connection has them."""
+        return True
+
+    def write(self, name: str, row: SequenceRow | None, *, restarts: bool) -> None:
+        """See `SequenceStore`."""
+        self._editor.begin_temporary()
+        for text in self._sequences.statements_for(self._editor.tx.space, name, row, restarts=restarts):
+            self._editor.run(text)
+
+
+def _shown_sequences(editor: Editor) -> dict[str, SequenceRow]:
+    return all_sequences(editor.query) | TemporaryStore(editor).read()
 
 
 def rowid_column(table: TableDefinition) -> ColumnDefinition | None:
@@ -74,7 +101,7 @@ def table_of_ids(catalog: Catalog, sequence: str, *, expected: str = "") -> str 
 
 def _free_name(editor: Editor, table: TableDefinition, column: ColumnDefinition) -> str:
     """Return the name that PostgreSQL gives to a new sequence of a column."""
-    taken = set(map(folded, all_sequences(editor.query)))
+    taken = set(map(folded, _shown_sequences(editor)))
     while tables_with_ids(editor.catalog, name := chosen_name(table.name, [column.name], "seq", taken)):
         taken.add(folded(name))
     return name
@@ -89,7 +116,7 @@ def rename_ids(editor: Editor, table: TableDefinition, name: str) -> None:
 def last_value(editor: Editor, column: ColumnDefinition) -> int:
     """Return the number before the next one of the sequence that a column owns; 0 without one."""
     own = sequence_of(column)
-    row = all_sequences(editor.query).get(Reader(own).table_name()) if own else None
+    row = _shown_sequences(editor).get(Reader(own).table_name()) if own else None
     if row is None:
         return 0
     return row.last if row.is_called else row.last - 1
@@ -112,9 +139,10 @@ def set_cache_count(editor: Editor, table: TableDefinition, column: ColumnDefini
 
 def last_id(editor: Editor, table: str) -> int:
     """Return the highest id that a table with AUTOINCREMENT has ever had."""
-    if "sqlite_sequence" not in editor.catalog.by_name or editor.schema_of(table) == "temp":
+    schema = editor.schema_of(table)
+    if not editor.query(f"PRAGMA {schema}.table_info(sqlite_sequence)"):
         return 0
-    return int(editor.query("SELECT max(seq) FROM main.sqlite_sequence WHERE name = ?", (table,))[0][0] or 0)
+    return int(editor.query(f"SELECT max(seq) FROM {schema}.sqlite_sequence WHERE name = ?", (table,))[0][0] or 0)
 
 
 def set_last_id(editor: Editor, table: TableDefinition, value: int) -> None:
@@ -148,7 +176,9 @@ def alter_ids(editor: Editor, change: IdsChange) -> None:
     if count != sequences.cache_size(key.identity_options):
         set_cache_count(editor, table, key, count)
     if change.restarts:
-        sequences.set_last_id(editor.site.run, table.name, (change.next_id or first_id(key)) - 1)
+        sequences.set_last_id(
+            editor.site.run, table.name, (change.next_id or first_id(key)) - 1, editor.schema_of(table.name)
+        )
 
 
 def drop_sequence(editor: Editor, column: ColumnDefinition) -> None:
@@ -157,14 +187,15 @@ def drop_sequence(editor: Editor, column: ColumnDefinition) -> None:
         editor.site.define(f"DROP SEQUENCE IF EXISTS {sequence}")
 
 
-def with_identities(editor: Editor, table: TableDefinition) -> TableDefinition:
+def with_identities(editor: Editor, table: TableDefinition, *, is_new_temporary: bool = False) -> TableDefinition:
     """Decide for each such column where its values come from, and create its sequence if it needs one."""
+    is_temporary = is_new_temporary or editor.schema_of(table.name) == "temp"
     for column in table.columns:
         is_key = table.primary_key == (column.name,) and "rowid" not in table.stored
         if not column.is_typed:
             table = with_column(table, replace(column, identity=column.identity * is_key))
         elif column.identity:
-            table = with_column(table, _with_source(editor, table, column, is_key=is_key))
+            table = with_column(table, _with_source(editor, table, column, is_key=is_key, is_temporary=is_temporary))
         elif column.ids_name:
             table = with_column(table, replace(column, ids_name=""))
     key = table.column(table.primary_key[0]) if len(table.primary_key) == 1 else None
@@ -184,7 +215,7 @@ def _suits_rowid(editor: Editor, table: TableDefinition, column: ColumnDefinitio
     if old and old.primary_key == table.primary_key and column_in(old, column.name).identity:
         return not sequence_of(column)  # an existing key stays what it is
     name = ids_name(table, column)
-    row = all_sequences(editor.query).get(name)
+    row = _shown_sequences(editor).get(name)
     if not sequence_of(column):
         return row is None
     if row is None or Reader(sequence_of(column)).table_name() != name:
@@ -193,7 +224,22 @@ def _suits_rowid(editor: Editor, table: TableDefinition, column: ColumnDefinitio
     return row == unchanged._replace(last=row.last, is_called=row.is_called)
 
 
-def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinition, *, is_key: bool) -> ColumnDefinition:
+def _add_sequence(editor: Editor, table: TableDefinition, column: ColumnDefinition, *, is_temporary: bool) -> str:
+    """Create the sequence of a column, and return its name."""
+    options = f"AS {column.type} {column.identity_options}"
+    if is_temporary:
+        name = _free_name(editor, table, column)
+        TemporaryStore(editor).write(name, sequences.new_sequence(name, options), restarts=True)
+    else:
+        editor.lock()
+        name = _free_name(editor, table, column)
+        editor.site.define(f"CREATE SEQUENCE {quoted(name)} {options}")
+    return name
+
+
+def _with_source(
+    editor: Editor, table: TableDefinition, column: ColumnDefinition, *, is_key: bool, is_temporary: bool
+) -> ColumnDefinition:
     if column.type.name not in INTEGER_BITS:
         raise sql_error("22023", f'the identity column "{column.name}" must be smallint, integer or bigint')
     if column.default and not sequence_of(column):
@@ -208,13 +254,13 @@ def _with_source(editor: Editor, table: TableDefinition, column: ColumnDefinitio
     if column.default:
         return column
     was_rowid = column.stored.declared == "integer"
-    editor.lock()  # also for a temporary table, whose sequence needs a name that no other connection takes
-    name = quoted(_free_name(editor, table, column))
-    editor.site.define(f"CREATE SEQUENCE {name} AS {column.type} {column.identity_options}")
+    name = quoted(_add_sequence(editor, table, column, is_temporary=is_temporary))
     if was_rowid:
         last = last_id(editor, table.name)
         if last < sequences.new_sequence(name, column.identity_options).start:
             editor.site.define(f"ALTER SEQUENCE {name} RESTART {last + 1}")
+        elif is_temporary:
+            editor.site.temporary_sequences.step(editor.tx.space, Reader(name).name(), (last, True))
         else:
             sequences.move(editor.query, Reader(name).name(), last, is_called=True)
     column = replace(column, default=f"nextval({literal(name)})", stored=replace(column.stored, declared="int"))

@@ -8,13 +8,14 @@ was dropped with its owner leaves a note without an owner, and one DROP SEQUENCE
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import (
+    TemporaryStore,
     alter_ids,
     ids_name,
     rename_ids,
@@ -31,7 +32,9 @@ from quorate.sql.typed.sequences import (
     DEFINITION,
     TABLE,
     IdsChange,
+    SequenceChange,
     SequenceRow,
+    SequenceStore,
     all_sequences,
     define_sequence,
     key_of_sequence,
@@ -108,8 +111,23 @@ class _StoredSequences:
             editor.run(DEFINITION)
         return was_defining
 
-    def write(self, sql: str, parameters: Any = ()) -> list[Any]:
-        return self._editor.query(sql, parameters)
+    def write(self, name: str, row: SequenceRow | None, *, restarts: bool) -> None:
+        query = self._editor.query
+        (current,) = query(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
+        if row is not None:
+            position = row[-2:] if current is None or restarts else current
+            query(f"INSERT INTO {TABLE} VALUES ({', '.join('?' * len(row))})", (*row[:-2], *position))
+
+
+def _store_for(editor: Editor, text: str) -> SequenceStore:
+    reader = Reader(text)
+    reader.expect("create sequence", "alter sequence", "drop sequence")
+    reader.take("if exists", "if not exists")
+    temporary = TemporaryStore(editor)
+    kinds = {name in temporary.read() for name in reader.listed(reader.table_name)}
+    if len(kinds) > 1:
+        raise unsupported("one statement for temporary and permanent sequences")
+    return temporary if True in kinds else _StoredSequences(editor)
 
 
 def run_sequence_definition(
@@ -121,7 +139,8 @@ def run_sequence_definition(
     """
     ended = {}
     dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
-    for change in define_sequence(_StoredSequences(Editor(site, text)), text, table_of, dropped):
+    store = _store_for(Editor(site, text), text)
+    for change in define_sequence(store, text, table_of, dropped):
         editor = Editor(site, text)
         if isinstance(change, IdsChange):
             if change.new_name is not None and _stores_name(editor, editor.find(change.table)):
@@ -131,6 +150,9 @@ def run_sequence_definition(
                 site.define(text)
             else:
                 alter_ids(editor, change)
+            continue
+        if isinstance(store, TemporaryStore):
+            ended |= _follow_temporary(editor, change)
             continue
         cache_count = change.cache_count or stored_cache_count(editor.catalog.by_name, change.old_name)
         _set_cache_count(editor, change.name, cache_count)
@@ -150,6 +172,18 @@ def run_sequence_definition(
         if change.name and owner != before.get(change.name):
             _set_owner(editor, change.name, owner)
     return ended
+
+
+def _follow_temporary(editor: Editor, change: SequenceChange) -> dict[str, str]:
+    """Like the rest of `run_sequence_definition`. A temporary sequence has no stored notes."""
+    if change.owned_by is not None and _new_owner(editor, change.name, change.owned_by):
+        raise sql_error("55000", "sequence must be in same schema as table it is linked to")
+    if change.name == change.old_name:
+        return {}
+    if change.name:
+        _rename_in_defaults(editor, change.old_name, change.name, is_bound=True)
+        _rename_in_queries(editor, change.old_name, change.name)
+    return {change.old_name: change.name}
 
 
 def _needs_sequence(editor: Editor, change: IdsChange) -> bool:
@@ -288,7 +322,8 @@ def nextval_places(default: str, sequence: str, *, is_bound: bool = False) -> li
 
 def _rename_in_defaults(editor: Editor, old: str, new: str, *, is_bound: bool = False) -> None:
     """Without this, a column would take its values from the next sequence that gets the old name."""
-    editor.lock()
+    if new not in TemporaryStore(editor).read():
+        editor.lock()
     for user, column in sequence_users(editor.catalog, old):
         editor.lock(user.name)
         table = editor.find(user.name)

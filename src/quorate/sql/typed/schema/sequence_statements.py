@@ -7,7 +7,7 @@ from quorate.sql.typed.schema import views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.class_renames import follow_rename
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
-from quorate.sql.typed.schema.identities import rowid_column, table_of_ids
+from quorate.sql.typed.schema.identities import TemporaryStore, rowid_column, table_of_ids
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import (
     nextval_places,
@@ -29,7 +29,7 @@ def run_for_sequence(site: DefinitionSite, text: str, last_values: LastValues) -
     dropped = reader.listed(reader.table_name) if reader.take("drop sequence if exists", "drop sequence") else []
     cascades = reader.word == "cascade"
     for name in dropped:
-        if name not in all_sequences(site.run):
+        if name not in TemporaryStore(Editor(site, text)).read() and name not in all_sequences(site.run):
             _drop_ids(Editor(site, text), name, cascades=cascades)
     ended = run_sequence_definition(site, text, lambda name: table_of_ids(site.catalog(), name), separate_ids)
     for old, new in ended.items():

@@ -96,7 +96,7 @@ def add_table(editor: Editor, table: TableDefinition, constraints: list[Constrai
         )
         if one.name or not is_plain_key:  # as in PostgreSQL, a repeated key gets no second index
             table = with_constraint(editor, table, replace(one, is_valid=True))
-    table = identities.with_identities(editor, table)
+    table = identities.with_identities(editor, table, is_new_temporary=bool(temp))
     editor.run(f"CREATE {temp}TABLE {editor.storable(table_text(table))}")
     for index in table.all_indexes:
         add_index(editor, replace(index, table=table.name))

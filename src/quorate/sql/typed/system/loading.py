@@ -23,7 +23,12 @@ from quorate.sql.typed.system.snapshot import CatalogSnapshot
 
 
 def current_snapshot(
-    last: CatalogSnapshot | None, catalog: Catalog, engine: apsw.Connection, session: Session, settings: SessionSettings
+    last: CatalogSnapshot | None,
+    catalog: Catalog,
+    engine: apsw.Connection,
+    session: Session,
+    settings: SessionSettings,
+    temporary_sequences: dict[str, sequences.SequenceRow],
 ) -> CatalogSnapshot:
     """Return the snapshot of the connection's last use, or a new one if the schema has changed."""
 
@@ -33,10 +38,14 @@ def current_snapshot(
     # Sequences are rows, so a change of their definitions leaves the version of the schema as it is.
     stored = sequences.all_sequences(run) if sequences.TABLE in catalog.by_name else {}
     defined = {name: row._replace(last=row.start, is_called=False) for name, row in stored.items()}
+    defined |= temporary_sequences  # with their positions, which no table has
     if last is not None and last.objects.catalog is catalog and last.objects.sequences == defined:
         last.forget_changing()
         return last
     temporary = [] if engine.db_filename("temp") is None else run("SELECT name FROM temp.sqlite_schema")
     return CatalogSnapshot(
-        SchemaObjects(catalog, defined, {name for (name,) in temporary}, run), run, session, settings
+        SchemaObjects(catalog, defined, {name for (name,) in temporary} | temporary_sequences.keys(), run),
+        run,
+        session,
+        settings,
     )

@@ -144,7 +144,7 @@ class SchemaObjects:
         self.own: list[PgRelation] = []
         for table in filter(None, map(catalog.describe, catalog.names())):
             self._add_table(table, TEMPORARY if table.name in temporary else PUBLIC, run)
-        self._add_sequences()
+        self._add_sequences(temporary)
         keyed: dict[str, PgRelation] = {}
         # A new table with the former name of another has a key with the same name. The older table keeps its OID.
         for relation in sorted(self.own, key=lambda one: _lasting_key(one) == f"key {one.name}_pkey"):
@@ -185,7 +185,7 @@ class SchemaObjects:
         owner.dependents.append(dependent)
         self.own.append(dependent)
 
-    def _add_sequences(self) -> None:
+    def _add_sequences(self, temporary: Collection[str]) -> None:
         owners = {name: one.values for name, one in self.catalog.named("sequence_owner").items() if one.values}
         for key, relation in self.tables.items():
             if ids := rowid_column(relation.table):
@@ -199,7 +199,8 @@ class SchemaObjects:
             if owner := self.tables.get(table_name):
                 self._attach(owner, name, SEQUENCE, sequence=row, column=owner.table.column(column_name))
             else:
-                self.own.append(PgRelation(name, SEQUENCE, PUBLIC, TableDefinition(name), sequence=row))
+                schema = TEMPORARY if name in temporary else PUBLIC
+                self.own.append(PgRelation(name, SEQUENCE, schema, TableDefinition(name), sequence=row))
 
     # -- the parts of tables --------
 

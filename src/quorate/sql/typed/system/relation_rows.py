@@ -298,10 +298,13 @@ def _index_list(snapshot: CatalogSnapshot, relation: PgRelation) -> Iterator[Row
 def _last_value(snapshot: CatalogSnapshot, relation: PgRelation) -> int | None:
     assert relation.sequence is not None, "it is a sequence"
     rows = []
+    schema = "temp" if relation.schema == TEMPORARY else "main"
     if relation.name in snapshot.objects.sequences:
+        if relation.schema == TEMPORARY:
+            return relation.sequence.last if relation.sequence.is_called else None
         rows = snapshot.run(f"SELECT last FROM {sequences.TABLE} WHERE name = ? AND is_called", (relation.name,))
-    elif "sqlite_sequence" in snapshot.objects.catalog.by_name:
-        query = "SELECT seq FROM sqlite_sequence WHERE name = ? AND seq >= ?"
+    elif snapshot.run(f"PRAGMA {schema}.table_info(sqlite_sequence)"):
+        query = f"SELECT seq FROM {schema}.sqlite_sequence WHERE name = ? AND seq >= ?"
         rows = snapshot.run(query, (relation.table.name, relation.sequence.start))
     return int(rows[0][0]) if rows else None
 
