@@ -326,6 +326,7 @@ STAGING = [
     "LOCK TABLE staged",
     "CREATE TEMP VIEW own AS SELECT * FROM staged; DROP VIEW own",
     "CREATE TEMP TABLE own (id serial PRIMARY KEY); ALTER TABLE staged ADD c int REFERENCES own; DROP TABLE own CASCADE",
+    "ALTER TABLE staged ALTER id DROP DEFAULT",
     "DROP TABLE staged",
     "DROP TABLE IF EXISTS absent",
 ]

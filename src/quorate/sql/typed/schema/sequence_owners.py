@@ -273,7 +273,8 @@ def allow_drop(editor: Editor, sequence: str) -> None:
 
 def _new_owner(editor: Editor, sequence: str, names: tuple[str, ...]) -> tuple[str, ...] | None:
     """Check the names after OWNED BY, and take the sequence from the serial column that has created it."""
-    editor.lock()
+    if sequence not in TemporaryStore(editor).read():
+        editor.lock()
     owner = None
     if names:
         column_in(editor.find(names[0], "table", "view"), names[1])
