@@ -300,7 +300,7 @@ def test_a_view_that_groups_can_be_locked_only_if_it_is_temporary(pair):
 def test_a_common_table_does_not_replace_the_table_of_a_locked_view(site):
     site.plain.execute("CREATE VIEW shown AS SELECT id, n + 1, t.id FROM t")
     assert run(site.plain, "SELECT * FROM main.shown WHERE id = 1 FOR UPDATE") == [(1, 11, 1)]
-    with pytest.raises(sqlite3.NotSupportedError, match="beside the common table t"):
+    with pytest.raises(sqlite3.NotSupportedError, match="beside the common or temporary table t"):
         site.plain.execute("WITH t (id, n) AS (VALUES (0, 0)) SELECT * FROM shown FOR UPDATE")
 
 
@@ -327,6 +327,7 @@ STAGING = [
     "CREATE TEMP VIEW own AS SELECT * FROM staged; DROP VIEW own",
     "CREATE TEMP TABLE own (id serial PRIMARY KEY); ALTER TABLE staged ADD c int REFERENCES own; DROP TABLE own CASCADE",
     "ALTER TABLE staged ALTER id DROP DEFAULT",
+    "CREATE TEMP TABLE own (id serial PRIMARY KEY); DROP SEQUENCE own_id_seq CASCADE",
     "DROP TABLE staged",
     "DROP TABLE IF EXISTS absent",
 ]

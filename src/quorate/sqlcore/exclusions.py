@@ -48,6 +48,9 @@ def exclusion_of(trigger: str, definition: str) -> Exclusion:
     for place in range(start, end):
         if tokens.has(place, "new ."):
             tokens.texts[place : place + 3] = [" ?1", "", ""]
+        elif tokens.has(place, "select _rowid_ as"):  # outside of the trigger, a temporary table could hide its own
+            origin = next(at for at in tokens.level(place) if tokens[at] == "from" and tokens[at - 1] != "distinct")
+            tokens.texts[origin] += " main."
     is_deferrable = DEFERS in tokens.words[end:]
     return Exclusion(
         trigger.removeprefix(EXCLUSION_PREFIX),

@@ -20,7 +20,7 @@ class LockedView(NamedTuple):
     has_alias: bool
     entry: SchemaEntry
     is_temporary: bool
-    # The common tables at that place.
+    # The common tables at that place, and the temporary tables that a stored view must not see.
     hidden_names: Container[str]
 
 
@@ -41,10 +41,12 @@ def _query_of(engine: apsw.Connection, view: LockedView) -> str:
     for name in map(definition.name, range(start, len(definition))):
         if name in view.hidden_names:
             raise NotSupportedError(
-                f"FOR UPDATE cannot lock the view {view.entry.name} beside the common table {name}; rename that table"
+                f"FOR UPDATE cannot lock the view {view.entry.name} beside the common or temporary table {name};"
+                " rename that table"
             )
     source = f"({definition.text(start)}) AS {VIEW_QUERY}"
-    pairs = zip(_column_names(engine, source), _column_names(engine, quoted(view.entry.name)), strict=True)
+    qualified = f"{'temp' if view.is_temporary else 'main'}.{quoted(view.entry.name)}"
+    pairs = zip(_column_names(engine, source), _column_names(engine, qualified), strict=True)
     columns = ", ".join(f"{VIEW_QUERY}.{inner} AS {shown}" for inner, shown in pairs)
     return f"SELECT {columns} FROM {source}"
 

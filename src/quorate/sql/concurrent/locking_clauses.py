@@ -18,6 +18,7 @@ import apsw
 
 from quorate.common.sql_errors import NotSupportedError, OperationalError
 from quorate.sql.concurrent.locked_views import VIEW_QUERY, LockedView
+from quorate.sql.concurrent.temporary_names import means_temporary, temporary_names
 from quorate.sqlcore import Schema, TableFacts, Tokens, messages, quoted
 
 LOCK: Final = "quorate_lock"
@@ -328,18 +329,22 @@ class LockingRewrite:
         """Return the view that a FROM clause names at a place."""
         tokens = self._tokens
         name = tokens.name(place)
-        is_temporary = name not in self._schema.entries and self._engine.db_filename("temp") is not None
+        is_temporary = means_temporary(self._engine, tokens, place)
         entry = (Schema(self._engine, "temp") if is_temporary else self._schema).entries.get(name)
         if entry is None or entry.kind != "view" or self._definition_of(place) is not None:
             return None
         has_alias = place + 1 < end and tokens[place + 1] != ")" and not _NOT_AN_ALIAS.fullmatch(tokens[place + 1])
         hidden = {tokens.name(at) for at, scope in self._common_tables if place in scope}
+        if not is_temporary:
+            hidden |= temporary_names(self._engine) & self._schema.entries.keys()
         return LockedView(place, has_alias, entry, is_temporary, hidden)
 
     def _table_at(self, place: int) -> TableFacts | None:
         """Return None for what PostgreSQL does not lock either: a common table expression, or a function."""
         name = self._tokens.name(place)
         if self._definition_of(place) is not None or name not in self._schema.entries:
+            return None
+        if means_temporary(self._engine, self._tokens, place):
             return None
         if (stored := self._schema.stored_table(name)) is None:
             raise NotSupportedError(

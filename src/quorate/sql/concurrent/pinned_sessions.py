@@ -61,10 +61,19 @@ class PinnedSession(Session):
         if self.pinned is None:
             super().keep(head)
 
+    def keep_until_end(self, head: Head) -> None:
+        """Keep the shown version and all later ones until `stop_reading`, even if the workspace moves on."""
+        reading = self.store.collector.reading
+        reading.setdefault((self, "earlier"), reading.get(self, (head.sequence, self._now())))
+
     def stop_reading(self) -> None:
         """See `Session`."""
         if self.pinned is None:
-            super().stop_reading()
+            self._release_versions()
+
+    def _release_versions(self) -> None:
+        self.store.collector.reading.pop((self, "earlier"), None)
+        super().stop_reading()
 
     def stop_writing(self) -> None:
         """See `Session`."""
@@ -74,7 +83,7 @@ class PinnedSession(Session):
     def release(self) -> None:
         """Give up the turn and the version, although they are still pinned. Any thread may call it."""
         self.give_up_turn()
-        super().stop_reading()
+        self._release_versions()
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """See `Session`."""

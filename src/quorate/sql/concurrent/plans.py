@@ -24,6 +24,7 @@ from quorate.sql.concurrent.new_ids import (
     triggers_choose_ids,
 )
 from quorate.sql.concurrent.row_keys import RowKeys
+from quorate.sql.concurrent.temporary_names import means_temporary
 from quorate.sql.concurrent.upserts import rewrite_upsert, tables_of_trigger_upserts
 from quorate.sqlcore import Schema, TableFacts, Tokens, folded, messages
 
@@ -249,13 +250,14 @@ class Planner:
         return plan
 
     def _plan_write(self, engine: apsw.Connection, plan: Plan, tokens: Tokens, verb: int) -> TableFacts | None:
-        """Return the table that a statement names, unless that is a view or a virtual one."""
+        """Return the table that a statement names, unless that is a view, a virtual or a temporary one."""
         has_option = tokens[verb + 1] == "or"
         place = verb + 2 * has_option + (1 if tokens[verb] == "update" else 2)
         place += 2 * (tokens[place + 1] == ".")
-        if (name := self.schema.stored_table(tokens.name(place))) is None:
+        is_temporary = means_temporary(engine, tokens, place)
+        if is_temporary or (name := self.schema.stored_table(tokens.name(place))) is None:
             plan.has_triggers = True
-            plan.is_loggable = plan.writes_temporary or tokens.name(place) in self.schema.entries
+            plan.is_loggable = is_temporary or plan.writes_temporary or tokens.name(place) in self.schema.entries
             return None
         table = self.schema.table(engine, name)
         plan.changed_table = table.name

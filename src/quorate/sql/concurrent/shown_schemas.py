@@ -100,12 +100,6 @@ class ShownSchemas:
         """Like `TemporaryTables.exist`, but also right after a typed definition."""
         return self.engine.db_filename("temp") is not None and bool(self.schema_of("temp").entries)
 
-    @property
-    def hides_tables(self) -> bool:
-        """Whether a temporary table has the name of a stored one."""
-        stored = self.planner.schema.entries
-        return any(name in stored and not name.startswith("sqlite_") for name in self.schema_of("temp").entries)
-
     def forget_schema(self) -> None:
         """Note that SQLite may have read or made another schema."""
         self._planner = None

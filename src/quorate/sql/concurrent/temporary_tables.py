@@ -17,8 +17,10 @@ The temporary tables keep its changes, as they keep earlier ones. If the check t
 back. `RunUndo` says which of the two ways applies.
 """
 
+from collections.abc import Container
 from contextlib import closing
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Any, Final
 
 import apsw
@@ -43,18 +45,34 @@ def writes_only_temporary(engine: apsw.Connection, text: str, parameters: Any) -
 
 def are_independent(temporary: Schema) -> bool:
     """Return whether a replay fires none of their triggers. SQLite cannot turn temporary ones off."""
-    return all(folded(one.table) in temporary.entries for one in temporary.triggers)
+    earlier: set[str] = set()  # a trigger stays on a stored table that a later temporary one hides
+    for entry in temporary.listing.rows.values() if temporary.triggers else ():
+        if entry.kind in ("table", "view"):
+            earlier.add(folded(entry.name))
+        elif entry.kind == "trigger" and _is_trigger_on_stored(entry.sql, earlier):
+            return False
+    return True
 
 
 def adds_trigger_to_stored(temporary: Schema, text: str) -> bool:
     """Return whether `are_independent` could be false after a definition."""
     tokens = Tokens(text)
-    if tokens[0] != "create" or "trigger" not in tokens.words[:3]:
-        return False
+    return tokens[0] == "create" and "trigger" in tokens.words[:3] and _is_trigger_on_stored(text, temporary.entries)
+
+
+def _is_trigger_on_stored(definition: str, temporary_names: Container[str]) -> bool:
+    database, table = _target_of(definition)
+    return database != "temp" if database else table not in temporary_names
+
+
+@lru_cache(256)
+def _target_of(definition: str) -> tuple[str, str]:
+    """Return the database of a trigger's table, if the definition names one, and that table."""
+    tokens = Tokens(definition)
     place = tokens.find(("on",)) + 1
     if tokens[place + 1] == ".":
-        return tokens.name(place) != "temp"
-    return tokens.name(place) not in temporary.entries
+        return tokens.name(place), tokens.name(place + 2)
+    return "", tokens.name(place)
 
 
 class RunUndo(Enum):

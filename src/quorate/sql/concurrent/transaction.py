@@ -23,7 +23,7 @@ from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.stored_runs import StoredRun
-from quorate.sql.concurrent.temporary_copies import TemporaryCopy, check_copies, renewed
+from quorate.sql.concurrent.temporary_copies import RemovalCheck, TemporaryCopy
 from quorate.sql.concurrent.temporary_tables import BEGINNING, are_independent
 from quorate.sql.concurrent.transaction_marks import Savepoint, ShownResult
 from quorate.sql.concurrent.visits import Visit
@@ -369,11 +369,9 @@ class RowTransaction:
         space, session, locks = self.space, self.space.session, self.locks
         trail_count = len(locks.trail)
         try:
-            if locks.held or self.copies:
+            if locks.held:
                 marks.hit("sql: a transaction with row locks took the turn")
                 locks.ask(messages.LockRequest(keys=dict(WHOLE_DATABASE)))
-                if self.copies:
-                    self.copies = renewed(self.copies, locks, current_head(session).tag)
             else:
                 locks.release(0)
             head = locks.wait_for_turn()
@@ -391,9 +389,9 @@ class RowTransaction:
         self.has_turn = self.has_snapshot = True
 
     def check_removal(self, text: str) -> None:
-        """Fail if a statement removes rows that its temporary copies lack."""
+        """Fail if a statement without a log may remove rows that its temporary copies lack."""
         if self.copies:
-            check_copies(self.copies, self.locks, text, self.space.head.tag if self.has_turn else None)
+            RemovalCheck(self.space, self.copies, None if self.has_turn else self.locks).before_text(text)
 
     # -- deferrable constraints --------
 

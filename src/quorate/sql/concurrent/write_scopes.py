@@ -12,7 +12,7 @@ from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.runs import UnloggableError
-from quorate.sql.concurrent.temporary_copies import TemporaryCopy
+from quorate.sql.concurrent.temporary_copies import RemovalCheck, TemporaryCopy
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.unlogged import (
     maybe_prepare_temporary,
@@ -25,7 +25,7 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import Tokens, messages
+from quorate.sqlcore import TERMS_PREFIX, Tokens, messages
 
 _FILLING_VERBS: Final = ("create", "insert", "replace", "update", "with")
 
@@ -134,8 +134,8 @@ class ScopedWrite:
             return None
         finally:
             self.has_rolled_back = locking.has_rolled_back
-        if statement.verb == "delete":
-            tx.check_removal(statement.text)
+        if tx.copies:
+            RemovalCheck(space, tx.copies, tx.locks).after_changes(run.changes)
         if run.plan.writes_temporary:
             self._note_copies(tx, self._without_clauses()[0])
         if tx.branch is not None:
@@ -153,8 +153,9 @@ class ScopedWrite:
         known = {one.source for one in tx.copies}
         for table in plan.tables if plan.writes_temporary else ():
             is_locked = tx.locks.held.get(table) == messages.WRITE or (tx.branch and tx.branch.is_own(table))
-            if table not in known and not is_locked:
-                tx.copies.append(TemporaryCopy(table, space.head.tag))
+            if table not in known and not is_locked and not table.startswith(TERMS_PREFIX):
+                tx.copies.append(TemporaryCopy(table, space.head))
+                space.session.keep_until_end(space.head)
 
     def lock_tables(self) -> None:
         """Get the locks of the scope TABLES, or else widen that."""

@@ -142,7 +142,7 @@ class LockingStatement:
         else:
             space.check_schema()
         plan = space.plans.plan(space.engine, self._text, self._items[0], has_foreign_keys=space.has_foreign_keys)
-        if not plan.is_loggable or (space.temporary.exist and space.hides_tables):
+        if not plan.is_loggable:
             raise UnloggableError
         space.need(plan.needed_tables)
         # The planner may have dropped its plans meanwhile. The run has to stay, because it has the ids.

@@ -249,7 +249,6 @@ class Alteration:
 
     def drop_ids(self, key: ColumnDefinition) -> None:
         """End the ids of a serial key that is the rowid, before DROP SEQUENCE."""
-        allow_drop(self._editor, identities.ids_name(self._table, key))
         self._set_identity(replace(key, identity="", identity_options="", default=""))
 
     def _alter_identity(self, parser: DefinitionParser, column: ColumnDefinition) -> None:

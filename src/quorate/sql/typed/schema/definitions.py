@@ -206,7 +206,8 @@ def _existing(editor: Editor, kind: str, names: list[str], table: str) -> set[st
 
 def _maybe_spare_writers(editor: Editor, names: list[str]) -> bool:
     """Begin to drop indexes without a lock on their tables, unless they decide which rows a write has."""
-    editor.lock()
+    for name in names:
+        editor.lock_definition_of(name)
     entries = filter(None, (editor.catalog.by_name.get(folded(name)) for name in names))
     return all(
         one.sql.upper().startswith("CREATE INDEX") and not indexes.helpers_of(editor, one.name) for one in entries

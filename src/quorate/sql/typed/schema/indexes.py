@@ -29,7 +29,7 @@ def create_index(editor: Editor, parser: DefinitionParser, *, is_unique: bool = 
     if may_exist and folded(name) in editor.catalog.by_name:
         return
     # A branch replays what others write meanwhile. That fills an index of SQLite, but not a table of terms.
-    needs_lock = not is_concurrent or index.method in ("gin", "gist")
+    needs_lock = not is_concurrent or index.method in ("gin", "gist") or editor.schema_of(index.table) == "temp"
     editor.lock(keys=[editor.find(index.table).name] * needs_lock)
     if not (may_exist and folded(name) in editor.catalog.by_name):
         add_index(editor, index)

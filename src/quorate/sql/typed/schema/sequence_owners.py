@@ -131,14 +131,19 @@ def _store_for(editor: Editor, text: str) -> SequenceStore:
 
 
 def run_sequence_definition(
-    site: DefinitionSite, text: str, table_of: Callable[[str], str | None], separate_ids: Callable[[Editor, str], None]
+    site: DefinitionSite,
+    text: str,
+    table_of: Callable[[str], str | None],
+    separate_ids: Callable[[Editor, str], None],
+    dropped_ids: list[str],
 ) -> dict[str, str]:
     """Like `define_sequence`, and keep owners and defaults current.
 
     Return the names that no longer exist, each with the new one or the empty text. For `separate_ids`, see `tables.py`.
+    `dropped_ids` are the sequences of keys that the caller has already ended for this DROP.
     """
     ended = {}
-    dropped = [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
+    dropped = dropped_ids + [name for name, owner in _owners(site.catalog()).items() if owner == _DROPPED]
     store = _store_for(Editor(site, text), text)
     for change in define_sequence(store, text, table_of, dropped):
         editor = Editor(site, text)

@@ -28,10 +28,14 @@ def run_for_sequence(site: DefinitionSite, text: str, last_values: LastValues) -
     reader = Reader(text)
     dropped = reader.listed(reader.table_name) if reader.take("drop sequence if exists", "drop sequence") else []
     cascades = reader.word == "cascade"
+    dropped_ids = []
     for name in dropped:
-        if name not in TemporaryStore(Editor(site, text)).read() and name not in all_sequences(site.run):
-            _drop_ids(Editor(site, text), name, cascades=cascades)
-    ended = run_sequence_definition(site, text, lambda name: table_of_ids(site.catalog(), name), separate_ids)
+        is_sequence = name in TemporaryStore(Editor(site, text)).read() or name in all_sequences(site.run)
+        if not is_sequence and _maybe_drop_ids(Editor(site, text), name, cascades=cascades):
+            dropped_ids.append(name)
+    ended = run_sequence_definition(
+        site, text, lambda name: table_of_ids(site.catalog(), name), separate_ids, dropped_ids
+    )
     for old, new in ended.items():
         if new:
             last_values.copy_value(old, new)
@@ -42,21 +46,21 @@ def run_for_sequence(site: DefinitionSite, text: str, last_values: LastValues) -
             last_values.forget_sequence(old)
 
 
-def _drop_ids(editor: Editor, sequence: str, *, cascades: bool) -> None:
+def _maybe_drop_ids(editor: Editor, sequence: str, *, cascades: bool) -> bool:
     """If a name is that of the ids of a serial key, make that an ordinary column."""
     table = table_of_ids(editor.catalog, sequence)
     if table is None or (key := rowid_column(editor.find(table))) is None:
-        return
+        return False
     if key.identity != "serial" or not cascades:
         _refuse_drop(editor, sequence, key)
-        return
+        return False
     if not (editor.site.is_strict or key.ids_name) and _may_have_taken_name(editor, table):
-        return
+        return False
     editor.lock(table)
-    if rowid_column(editor.find(table)) == key:
-        Alteration(editor, table).drop_ids(key)
-    else:  # the lock has shown a later schema
-        _drop_ids(editor, sequence, cascades=cascades)
+    if rowid_column(editor.find(table)) != key:  # the lock has shown a later schema
+        return _maybe_drop_ids(editor, sequence, cascades=cascades)
+    Alteration(editor, table).drop_ids(key)
+    return True
 
 
 def _may_have_taken_name(editor: Editor, table: str) -> bool:

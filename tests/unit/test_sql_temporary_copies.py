@@ -1,0 +1,120 @@
+"""A transaction that has copied a table into a temporary one removes no newer row, and may give both one name."""
+
+import sqlite3
+
+import pytest
+
+from quorate.kernel import marks
+from quorate.sql import LockTimeout, SerializationFailure
+from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
+from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
+from tests.unit.test_sql_temporary_tables import COPY, MAKE, NOTE, begin, pair, run  # noqa: F401  (a fixture)
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.slow
+
+OUTDATED = "since it was copied"
+NAMESAKE = "CREATE TEMP TABLE t (mine TEXT); INSERT INTO t VALUES ('mine')"
+
+
+@pytest.mark.parametrize("between", ["SELECT 1", ADD, MAKE, "ALTER TABLE shops ADD c INT", "PRAGMA user_version = 2"])
+@pytest.mark.parametrize("change", [ADD, "INSERT INTO shops VALUES (0, 1)"])
+def test_a_delete_with_a_condition_removes_no_row_that_its_copy_lacks(pair, between, change):
+    one, other = pair
+    run(one, "BEGIN", COPY)
+    other.execute(change)
+    with pytest.raises(SerializationFailure, match=OUTDATED):
+        run(one, between, "WITH low (id) AS (VALUES (2)) DELETE FROM shops WHERE id < (SELECT id FROM low)")
+    assert run(one, "ROLLBACK", "SELECT sum(n) FROM shops") == [(4,)]
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+def test_changes_of_other_rows_and_own_changes_do_not_stop_a_delete(pair, first):
+    one, other = pair
+    run(one, "BEGIN", first, COPY, "UPDATE shops SET n = 7 WHERE id = 2", "INSERT INTO shops VALUES (3, 3)")
+    other.execute(ADD)
+    with marks.expect("sql: the source of a temporary copy was compared"):
+        assert run(one, "DELETE FROM shops WHERE id > 1", "COMMIT", "SELECT * FROM shops") == [(1, 2)]
+
+
+@pytest.mark.parametrize("removal", ["DELETE FROM t WHERE id = 1", "REPLACE INTO tags SELECT * FROM copied"])
+def test_a_cascade_and_a_replacement_are_removals(site, removal):
+    tags = "CREATE TABLE tags (name TEXT PRIMARY KEY, t INT REFERENCES t ON DELETE CASCADE, n INT) WITHOUT ROWID"
+    one = begin(site, f"{tags}; INSERT INTO tags VALUES ('a', 1, 0)")
+    one.execute("CREATE TEMP TABLE copied AS SELECT * FROM tags")
+    site.plain.execute("UPDATE tags SET n = 1")
+    with pytest.raises(SerializationFailure, match=OUTDATED):
+        one.execute(removal)
+
+
+@pytest.mark.parametrize("removal", ["DROP TABLE shops", "DELETE FROM shops WHERE id = 1"])
+def test_a_copy_stays_current_through_definitions_and_the_collection_of_pages(pair, removal):
+    one, other = pair
+    session = one._driver.space.session
+    run(one, "BEGIN", COPY)
+    copied_at = one._driver.space.head.sequence
+    run(other, MAKE, "CREATE INDEX by_n ON shops (n)", NOTE)
+    run(one, "SELECT * FROM notes", removal)
+    assert min(session.store.collector.reading.values())[0] == copied_at
+    assert run(one, "COMMIT", "SELECT sum(n) FROM copied") == [(3,)]
+    assert not session.store.collector.reading
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+def test_a_namesake_leaves_writes_their_row_locks(site, first):
+    trigger = "CREATE TEMP TRIGGER adding AFTER INSERT ON t BEGIN INSERT INTO child (t) VALUES (1); END"
+    one = begin(site, f"{NAMESAKE}; {trigger}")
+    other = site.open(isolation_level=None, timeout=0)
+    for text in (
+        first,
+        "UPDATE main.t SET n = 0 WHERE id = 1",
+        "INSERT INTO main.t (n) VALUES (40)",
+        "INSERT INTO t VALUES ('more')",
+        "SELECT * FROM t FOR UPDATE",
+        "SELECT * FROM main.t WHERE id = 2 FOR UPDATE",
+    ):
+        run(one, text)
+        run(other, "UPDATE t SET n = n + 1 WHERE id = 3", "INSERT INTO child (t) VALUES (3)")
+    assert run(other, "SELECT id FROM t FOR UPDATE SKIP LOCKED") == [(3,)]
+    assert run(one, "COMMIT", "SELECT * FROM t") == [("mine",), ("more",)]
+    assert site.column("SELECT n FROM t") == [0, 20, 36, 40]
+    assert site.column("SELECT count(*) FROM child GROUP BY t") == [1, 6]
+
+
+def test_a_copy_with_the_name_of_its_source_can_be_dropped(site):
+    one = begin(site, "")
+    one.execute("CREATE TEMP TABLE t AS SELECT * FROM main.t")
+    site.plain.execute("UPDATE t SET n = 0")
+    assert run(one, "DELETE FROM t", "DROP TABLE t", "COMMIT", "SELECT sum(n) FROM t") == [(0,)]
+
+
+def test_a_lock_follows_a_temporary_view_that_hides_a_table(site):
+    one = begin(site, "CREATE VIEW shown AS SELECT * FROM t; CREATE TEMP VIEW t AS SELECT n FROM main.t WHERE id = 2")
+    assert run(one, "SELECT * FROM t FOR UPDATE") == [(20,)]
+    assert site.column("SELECT id FROM t FOR UPDATE SKIP LOCKED") == [1, 3]
+    with pytest.raises(sqlite3.NotSupportedError, match="temporary table t"):
+        one.execute("SELECT * FROM shown FOR UPDATE")
+
+
+@pytest.mark.parametrize("script", ["{namesake}; {trigger} main.t {body}", "{trigger} t {body}; {namesake}"])
+def test_no_replay_fires_a_temporary_trigger_of_a_hidden_table(site, script):
+    body = "BEGIN INSERT INTO child (t) VALUES (NEW.id); END"
+    one = begin(site, script.format(namesake=NAMESAKE, trigger="CREATE TEMP TRIGGER adding AFTER UPDATE ON", body=body))
+    one.execute("UPDATE main.t SET n = 0 WHERE id = 1")
+    with pytest.raises(LockTimeout):
+        site.open(timeout=0).execute("INSERT INTO late VALUES (1, NULL)")
+    assert run(one, "COMMIT", "SELECT t FROM child") == [(1,)]
+
+
+def test_a_namesake_does_not_hide_a_duplicate_from_a_deferrable_constraint(site, typed):
+    typed[0].execute("CREATE TABLE seats (n int UNIQUE DEFERRABLE)")
+    one = begin(site, "CREATE TEMP TABLE seats (n INT)")
+    with pytest.raises(sqlite3.IntegrityError, match="seats_n_key"):
+        one.execute("INSERT INTO main.seats VALUES (1), (1)")
+
+
+def test_a_concurrent_index_of_a_temporary_table_waits_for_no_migration(typed):
+    one, _, impatient = typed
+    run(one, "BEGIN", MAKE)
+    run(impatient, COPY, "CREATE UNIQUE INDEX CONCURRENTLY own ON copied (n)", "DROP INDEX CONCURRENTLY own")
+    assert run(impatient, "UPDATE copied SET n = 0 RETURNING n") == [(0,), (0,)]
