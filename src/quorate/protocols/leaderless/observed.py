@@ -118,6 +118,7 @@ class Observed:
         number = self.vector.get(actor, max(1, stamp.wall_ns)) + 1
         self.vector[actor] = number
         self.stamp = max(self.stamp, stamp)
+        self._settle()  # after a purge, the new number also covers the events that a deferred removal waits for
         return actor, number
 
     def put(self, key: bytes, event: Event, value: bytes) -> None:

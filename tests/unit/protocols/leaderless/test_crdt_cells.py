@@ -179,6 +179,15 @@ def test_events_begin_above_those_before_a_purge(clock: Clock) -> None:
     assert shown(RULE.merge(counted, clock.change(b"", Count(2)))) == (b"2",)
 
 
+@pytest.mark.parametrize("change", [Add((b"b",)), Remove((b"b",)), Delete()])
+def test_the_first_event_after_a_purge_ends_a_deferred_removal(clock: Clock, change: AnyChange) -> None:
+    """Otherwise the coordinator would store other bytes than the replicas that merge its cell."""
+    purged = clock.change(b"", Add((b"a",)))
+    waiting = clock.change(b"", Remove((b"a",)), actor=2, context=RULE.token(purged))
+    cell = clock.change(waiting, change)
+    assert RULE.merge(cell, waiting) == RULE.merge(cell, purged) == cell
+
+
 @pytest.mark.parametrize("change", [Count(1), Add((b"a",)), Remove((b"a",)), SetFields(((b"f", b"1"),)), Delete()])
 def test_every_change_is_one_that_a_token_knows(clock: Clock, change: AnyChange) -> None:
     """This includes removals: a client that removed something must not read it again from a stale replica."""
