@@ -37,14 +37,77 @@ def test_changes_of_other_rows_and_own_changes_do_not_stop_a_delete(pair, first)
         assert run(one, "DELETE FROM shops WHERE id > 1", "COMMIT", "SELECT * FROM shops") == [(1, 2)]
 
 
-@pytest.mark.parametrize("removal", ["DELETE FROM t WHERE id = 1", "REPLACE INTO tags SELECT * FROM copied"])
-def test_a_cascade_and_a_replacement_are_removals(site, removal):
+@pytest.mark.parametrize("between", ["SELECT 1", "PRAGMA user_version = 2"])
+@pytest.mark.parametrize(
+    "removal",
+    [
+        "DELETE FROM t WHERE id = 1",
+        "DROP TABLE t",
+        "REPLACE INTO tags SELECT * FROM copied",
+        "UPDATE tags SET name = 'b'; DELETE FROM tags",
+    ],
+)
+def test_indirect_removals_count(site, between, removal):
     tags = "CREATE TABLE tags (name TEXT PRIMARY KEY, t INT REFERENCES t ON DELETE CASCADE, n INT) WITHOUT ROWID"
     one = begin(site, f"{tags}; INSERT INTO tags VALUES ('a', 1, 0)")
     one.execute("CREATE TEMP TABLE copied AS SELECT * FROM tags")
     site.plain.execute("UPDATE tags SET n = 1")
     with pytest.raises(SerializationFailure, match=OUTDATED):
+        run(one, between, *removal.split(";"))
+
+
+def test_truncate_checks_the_tables_of_its_cascade(typed):
+    one, other, _ = typed
+    run(
+        one,
+        "CREATE TABLE signs (shop int REFERENCES shops)",
+        "BEGIN",
+        "CREATE TEMP TABLE copied AS SELECT * FROM signs",
+    )
+    other.execute("INSERT INTO signs VALUES (1)")
+    with pytest.raises(SerializationFailure, match="changed signs since"):
+        one.execute("TRUNCATE shops CASCADE")
+
+
+@pytest.mark.parametrize("removal", ["DELETE FROM texts", "DROP TABLE texts"])
+def test_a_virtual_table_is_a_source_too(site, removal):
+    one = begin(site, "CREATE VIRTUAL TABLE texts USING fts5(body)")
+    one.execute("CREATE TEMP TABLE copied AS SELECT * FROM texts")
+    site.plain.execute("INSERT INTO texts VALUES ('new')")
+    one.execute("INSERT INTO texts VALUES ('own')")
+    with pytest.raises(SerializationFailure, match="changed texts since"):
         one.execute(removal)
+
+
+@pytest.mark.parametrize("clause", ["", "FOR UPDATE"])
+def test_each_batch_has_its_own_copy(pair, clause):
+    one, other = pair
+    run(one, "BEGIN", COPY)
+    other.execute(ADD)
+    run(one, "SAVEPOINT s", "DELETE FROM copied", f"INSERT INTO copied SELECT * FROM (SELECT * FROM shops {clause}) s")
+    assert run(one, "DELETE FROM shops", "SELECT sum(n) FROM copied") == [(4,)]
+    with pytest.raises(SerializationFailure, match=OUTDATED):
+        run(one, "ROLLBACK TO s", "CREATE TEMP TABLE total AS SELECT sum(n) FROM shops", "DELETE FROM shops")
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+def test_a_creation_that_fails_or_does_nothing_stops_nobody(pair, first):
+    one, other = pair
+    run(one, "BEGIN", first, COPY, "CREATE TEMP TABLE IF NOT EXISTS copied (n INT)")
+    for text in (COPY, "CREATE TEMP TABLE own AS SELECT * FROM absent"):
+        with pytest.raises(sqlite3.Error, match=r"already exists|absent"):
+            one.execute(text)
+    assert run(other, f"{ADD} RETURNING n") == [(2,)]
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
+def test_a_conditional_definition_in_the_temporary_database_stops_nobody(site, first):
+    one = begin(site, "")
+    create = "CREATE TABLE IF NOT EXISTS temp.own AS SELECT n FROM t WHERE id = 1"
+    for text in (first, "DROP TABLE IF EXISTS temp.own", create, create):
+        run(one, text)
+        site.open(isolation_level=None, timeout=0).execute("UPDATE t SET n = n + 1")
+    assert run(one, "COMMIT", "SELECT * FROM own") == [(12,)]
 
 
 @pytest.mark.parametrize("removal", ["DROP TABLE shops", "DELETE FROM shops WHERE id = 1"])

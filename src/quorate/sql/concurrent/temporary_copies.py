@@ -8,11 +8,13 @@ can change its rows. Unless the coordinator knows that the source is unchanged, 
 that of the copy and the current one. Neither has the transaction's own changes. A statement with a log compares only
 the rows that it has removed, and any other the whole table.
 
-A copy counts even after its temporary table is dropped, because its rows may have been passed on.
+A copy counts even after its temporary table is dropped, because its rows may have been passed on. A later copy of
+the same source takes its place only if no temporary table had a row, as between two batches.
 """
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -22,45 +24,100 @@ import apsw
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.temporary_names import means_temporary
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
-from quorate.sqlcore import Head, TableFacts, Tokens, View, folded, identity_of, messages, quoted, read_row
+from quorate.sqlcore import (
+    TERMS_PREFIX,
+    Head,
+    TableFacts,
+    Tokens,
+    Values,
+    View,
+    folded,
+    identity_of,
+    messages,
+    quoted,
+    read_row,
+)
 
 _KEEPS_VALUES: Final = ("constraint", "default", "not", "identity", "expression", "index", "trigger", "view")
+# The tables in which FTS and R*Tree have an entry for each row.
+_ROWS_OF_VIRTUAL: Final = ("_content", "_rowid")
 
 _Reader = Callable[[apsw.Connection], Iterable[object]]
 
 
 class TemporaryCopy(NamedTuple):
-    """The first time that a transaction has filled a temporary table from a stored one, which it had not locked."""
+    """A transaction has filled a temporary table from a stored one, which it had not locked."""
 
     source: str
+    # The virtual table whose rows the source has, or else the source.
+    owner: str
     version: Head
 
 
-def _removed_places(tokens: Tokens) -> Iterator[int]:
-    """Yield the places of the tables that a statement may drop, empty or rename, as a whole or in part."""
-    for place, word in enumerate(tokens.words):
-        if tokens[0] in ("alter", "drop", "truncate"):
-            if word in ("drop", "rename", "truncate") and tokens[place + 1] not in _KEEPS_VALUES:
-                yield from range(place if tokens[0] == "alter" else len(tokens))
-                return
-        elif tokens[0] != "create" and (tokens.has(place, "delete from") or tokens.has(place, "replace into")):
-            yield place + 4 if tokens[place + 3] == "." else place + 2
+def copies_by(space: Workspace, plan: Plan) -> Iterator[TemporaryCopy]:
+    """Yield those that a statement makes. Its plan does not say which virtual tables it reads."""
+    for table in plan.tables:
+        if table != messages.DATABASE and not table.startswith(TERMS_PREFIX):
+            yield TemporaryCopy(table, table, space.head)
+    for entry in space.schema.entries.values() if plan.has_virtual_tables else ():
+        if entry.name.endswith(_ROWS_OF_VIRTUAL) and (owner := space.schema.owner_of(entry.name)):
+            yield TemporaryCopy(entry.name, owner, space.head)
+
+
+def has_temporary_rows(space: Workspace) -> bool:
+    """Return whether an earlier copy may still be there."""
+    schema = space.schema_of("temp")
+    tables = (name for name, one in schema.entries.items() if one.kind == "table" and not name.startswith("sqlite_"))
+    return any(space.engine.execute(f"SELECT 1 FROM temp.{quoted(name)} LIMIT 1").fetchall() for name in tables)
+
+
+def dropped_names(engine: apsw.Connection, text: str) -> list[str]:
+    """Return the names of the stored tables that a definition may drop or rename, or whose column it does that to."""
+    tokens = Tokens(text)
+    for place, word in enumerate(tokens.words if tokens[0] in ("alter", "drop") else ()):
+        if word in ("drop", "rename") and tokens[place + 1] not in _KEEPS_VALUES:
+            places = range(place if tokens[0] == "alter" else len(tokens))
+            return [tokens.name(at) for at in places if not means_temporary(engine, tokens, at)]
+    return []
+
+
+@contextmanager
+def watched_removals(engine: apsw.Connection) -> Iterator[set[str]]:
+    """Collect the stored tables that lose rows, also through triggers, cascades and REPLACE."""
+    tables: set[str] = set()
+
+    def record(update: apsw.PreUpdate) -> None:
+        if update.opcode == apsw.SQLITE_DELETE and update.database_name == "main":
+            tables.add(update.table_name)
+
+    engine.preupdate_hook(record, id=record)
+    try:
+        yield tables
+    finally:
+        engine.preupdate_hook(None, id=record)
 
 
 def _whole_table(name: str, engine: apsw.Connection) -> Iterable[object]:
     return engine.execute(f"SELECT * FROM {quoted(name)} NOT INDEXED")
 
 
-def _removed_rows(table: TableFacts, changes: RowLog, engine: apsw.Connection) -> Iterator[object]:
-    cursor = engine.cursor()
+def _removed_identities(table: TableFacts, changes: RowLog) -> Iterator[Values]:
+    """A row that gets another identity counts too, because no later check would find it."""
     for one in changes:
-        if one.table == table.name and one.old is not None and one.new is None and not one.is_lock:
-            yield read_row(cursor, table, identity_of(table, one.old_rowid, one.old))
+        if one.table == table.name and one.old is not None and not one.is_lock:
+            identity = identity_of(table, one.old_rowid, one.old)
+            if one.new is None or identity != identity_of(table, one.new_rowid, one.new):
+                yield identity
+
+
+def _removed_rows(table: TableFacts, changes: RowLog, engine: apsw.Connection) -> Iterable[object]:
+    return map(partial(read_row, engine.cursor(), table), _removed_identities(table, changes))
 
 
 class RemovalCheck:
@@ -69,37 +126,38 @@ class RemovalCheck:
     def __init__(self, space: Workspace, copies: list[TemporaryCopy], locks: LockHolder | None) -> None:
         self._space = space
         self._copies = copies
+        # Each source, folded, with the place of the copy that counts.
+        self._latest = {folded(one.source): place for place, one in enumerate(copies)}
         # None during a turn, when the coordinator does not answer and the shown version is the current one.
         self._locks = locks
 
-    def before_text(self, text: str) -> None:
-        """Check a statement that has no log. If it passes, the next one need not compare the table again."""
-        tokens = Tokens(text)
-        places = (at for at in _removed_places(tokens) if not means_temporary(self._space.engine, tokens, at))
-        names = set(map(tokens.name, places))
-        for number, copy in enumerate(self._copies):
-            if folded(copy.source) in names:
-                self._copies[number] = copy._replace(version=self._check(copy, partial(_whole_table, copy.source)))
+    def of_tables(self, tables: Iterable[str]) -> None:
+        """Check a statement that has no log. If it passes, the next one need not compare these tables again."""
+        names = set(map(folded, tables))
+        for source, place in self._latest.items():
+            copy = self._copies[place]
+            if source in names or folded(copy.owner) in names:
+                self._copies[place] = copy._replace(version=self._check(copy, partial(_whole_table, source)))
 
-    def after_changes(self, changes: RowLog) -> None:
+    def of_rows(self, changes: RowLog) -> None:
         """Check one that has."""
-        names = {one.table for one in changes if one.new is None and not one.is_lock}
-        for copy in self._copies:
-            if copy.source in names:
-                table = self._space.planner.schema.table(self._space.engine, copy.source)
-                self._check(copy, partial(_removed_rows, table, changes))
+        for name in changes.tables:
+            if (place := self._latest.get(folded(name))) is not None:
+                table = self._space.planner.schema.table(self._space.engine, name)
+                if any(_removed_identities(table, changes)):
+                    self._check(self._copies[place], partial(_removed_rows, table, changes))
 
     def _check(self, copy: TemporaryCopy, read: _Reader) -> Head:
         """Return a version in which the source is current."""
         current = self._space.head
         if self._locks is not None:
-            answer = self._locks.ask(messages.LockRequest(snapshot=copy.version.tag, tables=(copy.source,)))
+            answer = self._locks.ask(messages.LockRequest(snapshot=copy.version.tag, tables=(copy.owner,)))
             if answer.changed == {}:
                 return copy.version
             current = self._space.session.store.pages.to_head(answer.head or None)
         if current.tag != copy.version.tag and not self._are_equal(copy.version, current, read):
             raise not_serializable(
-                f"another transaction may have changed {copy.source} since it was copied into a temporary table;"
+                f"another transaction may have changed {copy.owner} since it was copied into a temporary table;"
                 " BEGIN IMMEDIATE makes others wait"
             )
         return current

@@ -26,6 +26,7 @@ from typing import Any, Final
 import apsw
 
 from quorate.kernel import marks
+from quorate.sql.concurrent.locking_clauses import has_clause
 from quorate.sql.concurrent.plans import TEMPORARY, instructions
 from quorate.sqlcore import Schema, Tokens, folded
 
@@ -41,6 +42,18 @@ def writes_only_temporary(engine: apsw.Connection, text: str, parameters: Any) -
         }
     except apsw.SQLError:
         return False
+
+
+def defines_temporary(text: str) -> bool:
+    """Return whether a text is one definition that says its object is temporary. It may fail or do nothing."""
+    tokens = Tokens(text)
+    if tokens[0] not in ("create", "drop", "alter") or ";" in tokens.words[:-1] or has_clause(tokens):
+        return False
+    if tokens[1] in ("temp", "temporary"):
+        return tokens[2] in ("table", "view")
+    place = tokens.find((".",))
+    is_object = tokens[place - 2] in ("table", "view", "index", "exists")
+    return place < len(tokens) and is_object and tokens.name(place - 1) == "temp"
 
 
 def are_independent(temporary: Schema) -> bool:

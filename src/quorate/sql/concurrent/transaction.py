@@ -1,7 +1,7 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -388,10 +388,10 @@ class RowTransaction:
             raise
         self.has_turn = self.has_snapshot = True
 
-    def check_removal(self, text: str) -> None:
-        """Fail if a statement without a log may remove rows that its temporary copies lack."""
+    def check_removal(self, tables: Iterable[str]) -> None:
+        """Fail if some tables, from which it removes rows without a log, differ from their temporary copies."""
         if self.copies:
-            RemovalCheck(self.space, self.copies, None if self.has_turn else self.locks).before_text(text)
+            RemovalCheck(self.space, self.copies, None if self.has_turn else self.locks).of_tables(tables)
 
     # -- deferrable constraints --------
 

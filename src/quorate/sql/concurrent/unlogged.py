@@ -2,20 +2,26 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import chain, islice
+from itertools import chain
 from typing import Any
 
 import apsw
 
+from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.runs import find_foreign_key
 from quorate.sql.concurrent.spooled_rows import CollectedRows, collected, joined
-from quorate.sql.concurrent.temporary_tables import BEGINNING, adds_trigger_to_stored, writes_only_temporary
-from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.temporary_tables import (
+    BEGINNING,
+    adds_trigger_to_stored,
+    defines_temporary,
+    writes_only_temporary,
+)
+from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.results import Outcome
-from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sql.dbapi.statements import Statement
 
 
 def run_as_is(engine: apsw.Connection, text: str, items: Sequence[Any], *, counts: bool = False) -> Outcome:
@@ -77,17 +83,23 @@ def write_checked(
         return tx.orphans.checked(partial(run, items), space.is_immediate)
 
 
+def _says_temporary(statement: Statement) -> bool:
+    return kind_of(statement) is StatementKind.OTHER and defines_temporary(statement.text)
+
+
 def _may_be_temporary(space: Workspace, statement: Statement) -> bool:
-    if statement.verb != "create":
-        return space.temporary.exist and not statement.pragma
-    if not space.temporary.exist and {"temp", "temporary"}.isdisjoint(islice(words_of(statement.text), 3)):
+    if not (space.temporary.exist or _says_temporary(statement)):
         return False
+    if statement.verb != "create":
+        return not statement.pragma
     return not adds_trigger_to_stored(space.schema_of("temp"), statement.text)
 
 
 def maybe_prepare_temporary_on_branch(space: Workspace, statement: Statement, parameters: Any) -> bool:
     """Prepare for a definition that changes only temporary tables. Return False for others."""
-    if not (_may_be_temporary(space, statement) and writes_only_temporary(space.engine, statement.text, parameters)):
+    if not _may_be_temporary(space, statement):
+        return False
+    if not (_says_temporary(statement) or writes_only_temporary(space.engine, statement.text, parameters)):
         return False
     space.finish_queries()
     space.temporary.keep_image(BEGINNING)
@@ -107,7 +119,11 @@ def maybe_prepare_temporary(tx: RowTransaction, statement: Statement, parameters
     else:
         tx.show_current()
     if not writes_only_temporary(space.engine, text, parameters):
-        return False
+        if not _says_temporary(statement):
+            return False
+        tx.show_current()
+        if tx.level != READ_COMMITTED and current_head(space.session).schema != space.head.schema:
+            return False  # it may be meant for that schema
     space.temporary.exist = True
     if tables := space.plans.reads_of(space.engine, text, parameters).tables:
         tx.show_current()

@@ -12,7 +12,13 @@ from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.runs import UnloggableError
-from quorate.sql.concurrent.temporary_copies import RemovalCheck, TemporaryCopy
+from quorate.sql.concurrent.temporary_copies import (
+    RemovalCheck,
+    copies_by,
+    dropped_names,
+    has_temporary_rows,
+    watched_removals,
+)
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.unlogged import (
     maybe_prepare_temporary,
@@ -25,7 +31,7 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import TERMS_PREFIX, Tokens, messages
+from quorate.sqlcore import Tokens, messages
 
 _FILLING_VERBS: Final = ("create", "insert", "replace", "update", "with")
 
@@ -55,6 +61,7 @@ class ScopedWrite:
         self._items = items
         self._is_plain = is_plain
         self.scope = self._narrowest_scope()
+        self._renews_copies = tx is not None and bool(tx.copies) and not has_temporary_rows(space)
 
     @property
     def is_undoable(self) -> bool:
@@ -135,7 +142,7 @@ class ScopedWrite:
         finally:
             self.has_rolled_back = locking.has_rolled_back
         if tx.copies:
-            RemovalCheck(space, tx.copies, tx.locks).after_changes(run.changes)
+            RemovalCheck(space, tx.copies, tx.locks).of_rows(run.changes)
         if run.plan.writes_temporary:
             self._note_copies(tx, self._without_clauses()[0])
         if tx.branch is not None:
@@ -147,14 +154,16 @@ class ScopedWrite:
     def _note_copies(self, tx: RowTransaction, text: str) -> None:
         """Remember the stored tables from which it fills a temporary one. See `temporary_copies.py`."""
         space = self._space
-        if not space.locks_sources or self._statement.verb not in _FILLING_VERBS:
+        verb = self._statement.verb
+        may_fill = verb in _FILLING_VERBS or (verb == "delete" and space.schema_of("temp").triggers)
+        if not (space.locks_sources and may_fill):
             return
         plan = space.plans.reads_of(space.engine, text, self._items[0])
-        known = {one.source for one in tx.copies}
-        for table in plan.tables if plan.writes_temporary else ():
-            is_locked = tx.locks.held.get(table) == messages.WRITE or (tx.branch and tx.branch.is_own(table))
-            if table not in known and not is_locked and not table.startswith(TERMS_PREFIX):
-                tx.copies.append(TemporaryCopy(table, space.head))
+        known = {one.source for one in tx.copies if not self._renews_copies or one.version.tag == space.head.tag}
+        for copy in copies_by(space, plan) if plan.writes_temporary else ():
+            is_locked = tx.locks.held.get(copy.owner) == messages.WRITE or (tx.branch and tx.branch.is_own(copy.source))
+            if copy.source not in known and not is_locked:
+                tx.copies.append(copy)
                 space.session.keep_until_end(space.head)
 
     def lock_tables(self) -> None:
@@ -169,13 +178,22 @@ class ScopedWrite:
         assert self.scope is not WriteScope.ROWS, "row locks come from a log"
         tx = self._tx
         space = self._space
-        statement = self._statement
         text, _ = self._without_clauses()
         space.check_schema()
         if tx is not None and space.temporary.exist and self.scope is not WriteScope.DATABASE:
             self._note_copies(tx, text)
-        if tx is not None:
-            tx.check_removal(text)
+        if tx is None or not tx.copies:
+            return self._run_unlogged(text)
+        tx.check_removal(dropped_names(space.engine, text))
+        with watched_removals(space.engine) as tables:
+            outcome = self._run_unlogged(text)
+        tx.check_removal(tables)
+        return outcome
+
+    def _run_unlogged(self, text: str) -> Outcome:
+        tx = self._tx
+        space = self._space
+        statement = self._statement
         if self._kind in (StatementKind.SCHEMA, StatementKind.OTHER):
             space.note_definition()
         write = partial(run_unlogged, space.engine, statement, text)
