@@ -4,6 +4,7 @@ from quorate.client import Connection, RangeKeyspace
 from quorate.common.keys import GARBAGE_ROWS, PAGES
 from quorate.env import Address
 from quorate.kernel import SECOND
+from quorate.kernel.errors import HistoryCollected
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.campaigns.paged_collections import PagedCollections
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND
@@ -28,11 +29,14 @@ class RangeCollections(PagedCollections):
 
 
 async def has_garbage(shop: RangeKeyspace) -> bool:
-    """Return whether some pages wait to be removed. Raise Failed if pages are missing, or nothing will remove them."""
+    """Return whether pages may wait to be removed. Raise Failed if pages are missing, or nothing will remove them."""
     rows = range_calls.rows
-    if problems := await shop.check_pages():
-        raise Failed("divergence", problems[0])
-    stored = {key: value async for key, _time, value in shop.stored_rows(None, await shop.now())}
+    try:
+        if problems := await shop.check_pages():
+            raise Failed("divergence", problems[0])
+        stored = {key: value async for key, _time, value in shop.stored_rows(None, await shop.now())}
+    except HistoryCollected:  # a scan can outlast a history of one second; the caller looks again until its deadline
+        return True
     if any(key.startswith(GARBAGE_ROWS[0]) for key in stored):
         return True
     owners = {key[: rows.OWNER_BYTES] for key in stored if key.startswith(PAGES[0])}
