@@ -92,6 +92,8 @@ class Leaderless(Machine):
         self.node = node = config.node
         self.rule = rule
         self._is_new = found.born is None
+        # A crash during the first start can leave the actor on disk without the topology.
+        self._lacks_topology = found.topology is None and found.next_topology is None
         life = rng.getrandbits(62) + 1
         self.current = step = Step(node, life=life, last_number=rng.getrandbits(60))
         self.stamper = stamper = Stamper(node, rng, step, found.born)
@@ -196,6 +198,7 @@ class Leaderless(Machine):
     def _on_started(self) -> None:
         if self._is_new:
             self.stamper.begin()
+        if self._lacks_topology:
             # After a restart this topology is used, even if the configuration has changed.
             self.current.persist(Adopted(self.topology, is_settled=True))
         self.hints.wake()

@@ -484,6 +484,22 @@ def test_the_records_of_a_movement_end_with_it() -> None:
     assert [record.is_settled for record in kept if isinstance(record, Adopted)] == [True]
 
 
+@pytest.mark.parametrize("kept_count", [0, 1, 2])
+def test_a_crash_during_the_first_start_does_not_lose_the_topology(kept_count) -> None:
+    cluster = filled(5, 4)
+    first, following = cluster.topology, cluster.topology.with_nodes(added=[Place(NodeId(5))])
+    cluster.crash(5)
+    cluster.restart(5, disk=cluster.box(5).disk[:kept_count])
+    reconfigure(cluster, following)
+    cluster.settle()
+    cluster.crash(5)
+    cluster.topology = following  # the configuration has changed meanwhile
+    cluster.restart(5)
+    assert (cluster.machine(5).topology, cluster.machine(5).next_topology) == (first, following)
+    cluster.run(seconds(3))
+    check_settled(cluster, following)
+
+
 def test_keys_are_indexed_in_small_steps() -> None:
     """Indexing a million keys must not block a source for a second."""
     names = [b"%d" % number for number in range(3000)]
