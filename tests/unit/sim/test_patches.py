@@ -98,6 +98,31 @@ def test_plain_objects_hash_by_birth() -> None:
     assert [before[key] for key in before] + [after[key] for key in after] == ["before", "after"]
 
 
+def test_numbered_objects_may_die_while_a_run_ends():
+    """The garbage collector or another thread can free one at any moment."""
+
+    class Plain:
+        pass
+
+    kept = {}
+
+    async def program():
+        kept.update((Plain(), number) for number in range(100))
+
+    def free_one(frame, event, function):
+        is_ending = "restore" in frame.f_code.co_qualname.split(".")
+        if is_ending and event == "c_call" and function is id and len(kept) > 50:
+            kept.popitem()
+
+    earlier = sys.getprofile()
+    sys.setprofile(free_one)
+    try:
+        on_host(program)
+    finally:
+        sys.setprofile(earlier)
+    assert [kept[key] for key in kept] == list(range(50))
+
+
 def test_a_lazy_proxy_in_a_module_is_not_evaluated(monkeypatch):
     """Django's settings raise an error at their first use, unless they are configured."""
 

@@ -138,7 +138,8 @@ def install(undo: list[Callable[[], None]]) -> list[Any]:
             one = birth()
             if one is None or birth.number == object.__hash__(one):
                 _forget(birth)
-        _restore({id(type(birth())) for birth in _births.values()})
+        # A copy, because an object that dies meanwhile removes its entry.
+        _restore({id(type(birth())) for birth in list(_births.values())})
 
     builtins.__build_class__ = build_class
     undo.append(restore)
