@@ -1,11 +1,13 @@
 """A transaction that has copied a table into a temporary one removes no newer row, and may give both one name."""
 
+import random
 import sqlite3
 
 import pytest
 
 from quorate.kernel import marks
 from quorate.sql import LockTimeout, SerializationFailure
+from tests.searches import search
 from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
 from tests.unit.test_sql_temporary_tables import COPY, MAKE, NOTE, begin, pair, run  # noqa: F401  (a fixture)
@@ -54,6 +56,60 @@ def test_indirect_removals_count(site, between, removal):
     site.plain.execute("UPDATE tags SET n = 1")
     with pytest.raises(SerializationFailure, match=OUTDATED):
         run(one, between, *removal.split(";"))
+
+
+RENAME = "ALTER TABLE shops RENAME TO stores"
+
+
+@pytest.mark.parametrize("removal", ["DELETE FROM stores", "DROP TABLE stores", "ALTER TABLE stores DROP n"])
+@pytest.mark.parametrize(
+    "definitions",
+    [
+        RENAME,
+        f"{RENAME}; VACUUM",
+        f"{RENAME}; CREATE TABLE shops AS SELECT * FROM stores",
+        "CREATE TABLE stores AS SELECT * FROM shops; DROP TABLE shops",
+        "CREATE TABLE stores AS SELECT * FROM shops; DROP TABLE shops; CREATE TABLE shops AS SELECT * FROM stores",
+    ],
+)
+def test_a_source_counts_under_the_name_that_another_transaction_gives_it(pair, definitions, removal):
+    one, other = pair
+    run(one, "DROP TABLE IF EXISTS sales", "BEGIN", COPY)
+    run(other, *definitions.split(";"), "INSERT INTO stores VALUES (3, 3)")
+    with pytest.raises(SerializationFailure, match="renamed shops since"):
+        one.execute(removal)
+    assert run(one, "ROLLBACK", "SELECT sum(n) FROM stores") == [(6,)]
+
+
+MOVES = [
+    "ALTER TABLE {old} RENAME TO {new}",
+    "ALTER TABLE {old} RENAME TO {new}; CREATE TABLE {old} AS SELECT * FROM {new}",
+    "CREATE TABLE {new} AS SELECT * FROM {old}; DROP TABLE {old}",
+    "ALTER TABLE {old} RENAME TO {new}; VACUUM",
+]
+
+
+@pytest.mark.parametrize("seed", search(range(100), quick_count=2))
+def test_no_series_of_moves_hides_a_newer_row(pair, seed):
+    rng = random.Random(seed)
+    one, other = pair
+    run(one, "DROP TABLE IF EXISTS sales", "BEGIN", COPY)
+    name = "shops"
+    for _ in range(rng.randint(1, 4)):
+        new = rng.choice(sorted({"shops", "stores", "notes"} - {name}))
+        run(other, f"DROP TABLE IF EXISTS {new}", *rng.choice(MOVES).format(old=name, new=new).split(";"))
+        name = new
+    other.execute(f"INSERT INTO {name} VALUES (3, 3)")
+    with pytest.raises(SerializationFailure, match=OUTDATED):
+        one.execute(f"{rng.choice(['DELETE FROM', 'DROP TABLE'])} {name}")
+
+
+@pytest.mark.parametrize(("rename", "table"), [(RENAME, "notes"), ("ALTER TABLE notes RENAME TO memos", "memos")])
+def test_a_rename_does_not_stop_removals_from_other_tables(pair, rename, table):
+    one, other = pair
+    run(one, "BEGIN", COPY)
+    run(other, NOTE, ADD, rename)
+    assert run(one, f"DELETE FROM {table}", "COMMIT", f"SELECT * FROM {table}") == []
 
 
 def test_truncate_checks_the_tables_of_its_cascade(typed):

@@ -10,6 +10,9 @@ the rows that it has removed, and any other the whole table.
 
 A copy counts even after its temporary table is dropped, because its rows may have been passed on. A later copy of
 the same source takes its place only if no temporary table had a row, as between two batches.
+
+Others may move the rows of the source to another name, and SQLite has no lasting id for a table. So once a definition
+has locked the source, each table that is new or was locked too is an *heir*. It counts as if it had been copied too.
 """
 
 import sqlite3
@@ -29,10 +32,12 @@ from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.temporary_names import means_temporary
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.errors import not_serializable
 from quorate.sqlcore import (
     TERMS_PREFIX,
     Head,
+    SchemaListing,
     TableFacts,
     Tokens,
     Values,
@@ -47,6 +52,7 @@ from quorate.sqlcore import (
 _KEEPS_VALUES: Final = ("constraint", "default", "not", "identity", "expression", "index", "trigger", "view")
 # The tables in which FTS and R*Tree have an entry for each row.
 _ROWS_OF_VIRTUAL: Final = ("_content", "_rowid")
+_RECORD_COUNT: Final = 1_000
 
 _Reader = Callable[[apsw.Connection], Iterable[object]]
 
@@ -57,17 +63,22 @@ class TemporaryCopy(NamedTuple):
     source: str
     # The virtual table whose rows the source has, or else the source.
     owner: str
+    copied_version: Head
+    # The latest one in which the source is known to be the same.
     version: Head
+    # The folded names of its heirs in the schema with this tag.
+    heirs: frozenset[str] = frozenset()
+    checked_schema: bytes = b""
 
 
 def copies_by(space: Workspace, plan: Plan) -> Iterator[TemporaryCopy]:
     """Yield those that a statement makes. Its plan does not say which virtual tables it reads."""
     for table in plan.tables:
         if table != messages.DATABASE and not table.startswith(TERMS_PREFIX):
-            yield TemporaryCopy(table, table, space.head)
+            yield TemporaryCopy(table, table, space.head, space.head)
     for entry in space.schema.entries.values() if plan.has_virtual_tables else ():
         if entry.name.endswith(_ROWS_OF_VIRTUAL) and (owner := space.schema.owner_of(entry.name)):
-            yield TemporaryCopy(entry.name, owner, space.head)
+            yield TemporaryCopy(entry.name, owner, space.head, space.head)
 
 
 def has_temporary_rows(space: Workspace) -> bool:
@@ -103,6 +114,38 @@ def watched_removals(engine: apsw.Connection) -> Iterator[set[str]]:
         engine.preupdate_hook(None, id=record)
 
 
+def _tables_in(space: Workspace, version: Head) -> set[str]:
+    with side_view(space.session, View(version)) as engine:
+        return {name for name, one in SchemaListing.read(engine).by_name.items() if one.kind == "table"}
+
+
+def _redefined_since(space: Workspace, version: Head) -> set[str] | None:
+    """Return the folded tables that definitions have locked; None if a commit does not say what it was."""
+    session = space.session
+    names: set[str] = set()
+    for start in range(version.sequence, space.head.sequence, _RECORD_COUNT):
+        end = min(space.head.sequence, start + _RECORD_COUNT)
+        records = session.runner.run(records_between(session.store.pages, start, end)).values()
+        known = [one for one in records if one.transactions or one.logs or one.tables is not None]
+        if len(known) != end - start:
+            return None
+        names.update(folded(name) for one in known for name in one.tables or ())
+    return names
+
+
+def _with_heirs(space: Workspace, copy: TemporaryCopy) -> TemporaryCopy:
+    if space.head.schema in (copy.copied_version.schema, copy.checked_schema):
+        return copy
+    own = {folded(copy.source), folded(copy.owner)}
+    redefined = _redefined_since(space, copy.copied_version)
+    heirs: set[str] = set()
+    if redefined is None:
+        heirs = _tables_in(space, space.head)
+    elif own & redefined:
+        heirs = _tables_in(space, space.head) - (_tables_in(space, copy.copied_version) - redefined)
+    return copy._replace(heirs=frozenset(heirs - own), checked_schema=space.head.schema)
+
+
 def _whole_table(name: str, engine: apsw.Connection) -> Iterable[object]:
     return engine.execute(f"SELECT * FROM {quoted(name)} NOT INDEXED")
 
@@ -134,6 +177,8 @@ class RemovalCheck:
     def of_tables(self, tables: Iterable[str]) -> None:
         """Check a statement that has no log. If it passes, the next one need not compare these tables again."""
         names = set(map(folded, tables))
+        for name in sorted(names):
+            self._check_heir(name, partial(_whole_table, name))
         for source, place in self._latest.items():
             copy = self._copies[place]
             if source in names or folded(copy.owner) in names:
@@ -142,12 +187,20 @@ class RemovalCheck:
     def of_rows(self, changes: RowLog) -> None:
         """Check one that has."""
         for name in changes.tables:
-            if (place := self._latest.get(folded(name))) is not None:
-                table = self._space.planner.schema.table(self._space.engine, name)
-                if any(_removed_identities(table, changes)):
+            table = self._space.planner.schema.table(self._space.engine, name)
+            if any(_removed_identities(table, changes)):
+                self._check_heir(name, partial(_removed_rows, table, changes))
+                if (place := self._latest.get(folded(name))) is not None:
                     self._check(self._copies[place], partial(_removed_rows, table, changes))
 
-    def _check(self, copy: TemporaryCopy, read: _Reader) -> Head:
+    def _check_heir(self, name: str, read: _Reader) -> None:
+        for place in self._latest.values():
+            copy = self._copies[place] = _with_heirs(self._space, self._copies[place])
+            if folded(name) in copy.heirs:
+                version = copy.copied_version
+                self._check(TemporaryCopy(name, name, version, version), read, f"renamed {copy.owner}")
+
+    def _check(self, copy: TemporaryCopy, read: _Reader, event: str = "") -> Head:
         """Return a version in which the source is current."""
         current = self._space.head
         if self._locks is not None:
@@ -156,8 +209,9 @@ class RemovalCheck:
                 return copy.version
             current = self._space.session.store.pages.to_head(answer.head or None)
         if current.tag != copy.version.tag and not self._are_equal(copy.version, current, read):
+            event = event or f"changed {copy.owner}"
             raise not_serializable(
-                f"another transaction may have changed {copy.owner} since it was copied into a temporary table;"
+                f"another transaction may have {event} since it was copied into a temporary table;"
                 " BEGIN IMMEDIATE makes others wait"
             )
         return current
