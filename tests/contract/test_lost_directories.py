@@ -15,6 +15,7 @@ import quorate.sync
 from quorate.cli import access
 from quorate.kernel.errors import Corrupt, OperationError
 from quorate.process.config_file import load_config
+from quorate.process.later_members import FormerPeersNote
 from quorate.process.running import serve_real
 from quorate.runtime import lock_directory
 from tests.contract.conftest import ADMIN_PASSWORD
@@ -44,6 +45,46 @@ def test_the_emptied_founder_of_a_grown_cluster_serves_nothing(make_cluster, quo
             note.unlink()
             later.start()
             cluster.wait(later.status, "second node")
+
+
+def forget_peers(node):
+    node.path.write_text(re.sub(r"(?m)^[23] = .*$", "", node.path.read_text()))
+
+
+def test_an_emptied_node_whose_file_has_lost_its_peers_founds_nothing_while_they_are_away(make_cluster):
+    cluster = make_cluster(3)
+    cluster.start()
+    node = cluster.nodes[1]
+    with quorate.sync.connect(cluster.url) as db:
+        db.put("k", "v")
+    note = node.path.with_suffix(".toml.members")
+    cluster.wait(note.exists, "note")
+    for one in cluster.nodes.values():
+        one.end()
+    forget_peers(node)
+    shutil.rmtree(node.data)
+    node.start()
+    cluster.wait(lambda: "lacks the nodes [2, 3]" in (node.status() or {}).get("why_no_leader", ""), "refusal")
+    assert node.status()["cluster_id"] == ""
+    node.end()
+    cluster.write_config(node)
+    cluster.start()
+    cluster.wait(lambda: node.status()["leader"], "return")
+    with quorate.sync.connect(f"quorate://{node.redis}") as db:
+        assert db.get("k") == b"v"
+    assert note.read_text().split() == ["1", "2", "3"]
+
+
+def test_the_note_of_a_read_only_configuration_is_in_the_cache_of_its_unit(make_cluster, tmp_path, monkeypatch):
+    node = make_cluster(3).nodes[1]
+    whole = load_config(node.path)
+    forget_peers(node)
+    alone = load_config(node.path)
+    (note := tmp_path / "node-1.toml.members").write_text("1\n2\n3\n")
+    monkeypatch.setenv("CACHE_DIRECTORY", str(tmp_path))
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    assert not FormerPeersNote(whole, node.path).why_not_new
+    assert f"delete {note}" in FormerPeersNote(alone, node.path).why_not_new
 
 
 def flip_bit(path, text):

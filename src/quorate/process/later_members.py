@@ -1,10 +1,13 @@
-"""Keeps a founder with an empty directory from founding a cluster again that has grown since.
+"""Keeps a node with an empty directory from founding a cluster again whose members its configuration does not name.
 
-Later members remind it while they run (`server/founding.py`). In case they are down too, the node keeps a note beside
-its configuration file, where it survives the data directory. Without permission to write there, it has no note.
+The cluster may have grown, or the file may have lost its peers. The members remind it while they reach it
+(`server/founding.py`). For other times, the node keeps notes beside its configuration file, where they survive the data
+directory. Without permission to write there, it uses the `CacheDirectory` of its systemd unit, or has none.
 """
 
+import contextlib
 import logging
+import os
 from pathlib import Path
 
 from quorate.kernel import Duration, milliseconds
@@ -24,12 +27,20 @@ def listening_span(config: Config) -> Duration:
     return milliseconds(2_500)
 
 
+def _note_path(config_path: Path, suffix: str) -> Path:
+    beside = config_path.with_name(config_path.name + suffix)
+    cache = os.environ.get("CACHE_DIRECTORY", "").partition(":")[0]
+    if not cache or beside.exists() or os.access(beside.parent, os.W_OK):
+        return beside
+    return Path(cache, beside.name)
+
+
 class LaterMembersNote:
     """The note of the node with a configuration file."""
 
     def __init__(self, config: Config, config_path: Path) -> None:
         self._config = config
-        self._path = config_path.with_name(f"{config_path.name}.grown")
+        self._path = _note_path(config_path, ".grown")
         self._is_due = not config.join
 
     @property
@@ -48,3 +59,35 @@ class LaterMembersNote:
                 replace_file(self._path, b"Other nodes have joined this cluster, so it must not be founded again.\n")
             except StorageError as cause:
                 log.warning("%s. List all members under [peers], so that the cluster is never founded again", cause)
+
+
+class FormerPeersNote:
+    """The ids of all members, in case the configuration loses some."""
+
+    def __init__(self, config: Config, config_path: Path) -> None:
+        self._config = config
+        self._path = _note_path(config_path, ".members")
+        self._members = {config.node}
+        with contextlib.suppress(OSError):
+            self._members = {int(word) for word in self._path.read_bytes().split() if word.isdigit()}
+
+    @property
+    def why_not_new(self) -> str:
+        """Why the node must not found a cluster; empty if its configuration names all of them."""
+        missing = sorted(self._members - set(self._config.founders))
+        if self._config.join or not missing:
+            return ""
+        return (
+            f"{self._config.data} holds no data, and [peers] lacks the nodes {missing}, with which this node has run. "
+            f"It waits for them. To found another cluster, delete {self._path}"
+        )
+
+    def look(self, node: Node) -> None:
+        """Write the note if the members have changed."""
+        members: set[int] = set(node.first.configuration.members)
+        if members != self._members and node.is_member:
+            self._members = members
+            try:
+                replace_file(self._path, b"".join(b"%d\n" % one for one in sorted(members)))
+            except StorageError as cause:  # usual for a configuration that the node may only read
+                log.debug("%s", cause)

@@ -23,7 +23,7 @@ from quorate.kernel import FORMAT, GroupId
 from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError
 from quorate.process.config_file import load_config
 from quorate.process.damage import DamagedDirectory, has_damage_note, recording_crashes
-from quorate.process.later_members import LaterMembersNote, listening_span
+from quorate.process.later_members import FormerPeersNote, LaterMembersNote, listening_span
 from quorate.process.lifecycle import Lifecycle, open_certificates
 from quorate.process.local_configs import (
     ADMIN_PASSWORD_FILE,
@@ -198,9 +198,11 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     allow_all_clients(config)
     certificates = open_certificates(config)
     note = LaterMembersNote(config, path)
-    server = await serve_real(config, certificates, note.why_not_new, owns_process=True)
+    peers_note = FormerPeersNote(config, path)
+    server = await serve_real(config, certificates, note.why_not_new or peers_note.why_not_new, owns_process=True)
     port = await maybe_open_port(server)
     server.node.on_look.append(partial(note.look, server.node))
+    server.node.on_look.append(partial(peers_note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
     lifecycle = Lifecycle(server, certificates, partial(_read_again, path))

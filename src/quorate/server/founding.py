@@ -18,8 +18,8 @@ Limits      If all members lose their directories together, only running clients
             Clusters from before format 4 have the id 0, and know directories only from their log (`members.py`).
 
 An empty founder listens for later members before it starts: for 2.5 s, or on loopback for 0.6 s if it is the only
-founder. For the case that they are down too, `quorate serve` leaves the note `FILE.toml.grown` beside its
-configuration, if it may write there.
+founder. For the case that they do not reach it, `quorate serve` leaves notes outside of the data directory
+(`process/later_members.py`).
 """
 
 import asyncio

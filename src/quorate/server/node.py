@@ -142,6 +142,12 @@ class Node:
         self.backup_relay = BackupRelay(env, self.links, self._administration.back_up)
 
     @property
+    def is_member(self) -> bool:
+        """Whether it belongs to a cluster, and has not lost its data."""
+        founding = self._founding
+        return founding is not None and founding.cluster_id is not None and not founding.is_rejoining
+
+    @property
     def context(self) -> PartContext:
         """What the parts of this node share."""
         assert self._context is not None, "a node is started before it is used"
