@@ -36,6 +36,23 @@ def queued(site, sql, text, count):
     return future
 
 
+@pytest.mark.parametrize("victim", [0, 1])
+def test_a_second_migration_stops_no_writer_and_its_errors_name_the_cause(site, typed, victim):
+    one, other, impatient = typed
+    one.execute("BEGIN; CREATE TABLE made (n int)")
+    with pytest.raises(LockTimeout, match=r"the schema .* one at a time"):
+        impatient.execute("CREATE TABLE more (n int)")
+    other.execute(f"BEGIN; {ADD}")
+    requests = [(one, ADD), (other, "ALTER TABLE notes ADD c int")]
+    loser, text = requests.pop(victim)
+    waiting = queued(site, *requests[0], 1)
+    assert impatient.execute("INSERT INTO notes VALUES (1)").rowcount == 1
+    with pytest.raises(Deadlock, match="the schema one at a time"):
+        loser.execute(text)
+    waiting.result(20).execute("COMMIT")
+    assert impatient.execute("SELECT n FROM shops WHERE id = 1").fetchall() == [(2,)]
+
+
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
 def test_the_first_temporary_table_survives_other_commits(typed, end):
     one, other, _ = typed

@@ -85,6 +85,8 @@ def describe_key(key: str) -> str:
     """Return what a key locks. The key itself contains values, so it is never shown."""
     if "\0" in key:
         return f"a row of {table_of(key)}"
+    if key == BRANCH:
+        return "the schema (transactions change it one at a time)"
     return "the database" if key.startswith("\2") else f"the table {table_of(key)}"
 
 
@@ -167,6 +169,8 @@ class LockRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
     pack: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
     # With NOWAIT: it only asks which keys are busy. An earlier coordinator grants them if none is.
     is_question: bool = False
+    # The transaction for which it moves a sequence. A client that wants the turn waits for that one anyway.
+    parent: bytes = b""
 
     @property
     def is_from_heartbeat(self) -> bool:
@@ -203,6 +207,8 @@ class LockAnswer(msgspec.Struct, array_like=True, gc=False):
     # While it stays the same, no id is granted twice, and only row logs have changed the database. It changes with the
     # coordinator, a definition, a restore, and any commit under the turn. An earlier coordinator leaves it empty.
     era: str = ""
+    # For the tables that it locks as a whole: the id after all that the coordinator has given, if it knows one.
+    next_ids: dict[str, int] = {}
 
     @property
     def id_keys(self) -> Keys:

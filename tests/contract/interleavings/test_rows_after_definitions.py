@@ -40,7 +40,7 @@ TIES = [
     ),
     (["CREATE TRIGGER t AFTER INSERT ON notes FOR EACH ROW EXECUTE FUNCTION audited()"], [NOTE, REMOVE]),
 ]
-# The numbers are not compared: PostgreSQL leaves a gap after a wait or a ROLLBACK TO, and Quorate does not.
+# The numbers are not compared: PostgreSQL leaves a gap after a wait, and Quorate does not.
 STEPS = [
     "UPDATE shops SET v = v + least(nextval('made_k_seq'), 1) WHERE id = {id} RETURNING v",
     "INSERT INTO visits (id, shop) VALUES ({n}, {id} * least(nextval('made_k_seq'), 1))",

@@ -21,6 +21,7 @@ from quorate.server.sql.activity import OpenTransaction, Waits
 from quorate.server.sql.batches import Batches
 from quorate.server.sql.heads import Heads
 from quorate.server.sql.locks import RECLAIMS, LockTable, is_of_table
+from quorate.server.sql.recent_commits import GivenIds
 from quorate.server.sql.shared_turn import SharedTurn
 from quorate.server.sql.site import Site
 from quorate.sqlcore import TAG_BYTES, messages
@@ -43,13 +44,14 @@ _Verdict = messages.Verdict
 class Coordinator:
     """See the module."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, inherited: GivenIds | None = None) -> None:
         self.site = site
         self.transactions: dict[tuple[str, bytes], OpenTransaction] = {}
         self.locks: LockTable[OpenTransaction] = LockTable(self._advance)
         self.waits = Waits(site, self.transactions, self.locks)
         self.turn = SharedTurn(site, self.locks, self.close)
         self._heads = Heads(site)
+        self._heads.recent.inherited = inherited
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
         # The statements that began the latest branch, and the latest one that has lost a deadlock.
         self._branch_statement = ""
@@ -227,6 +229,9 @@ class Coordinator:
         assert request is not None, "only a request waits"
         if one.needed is None:
             if not self._maybe_take(one, messages.DATABASE, messages.SHARE):
+                parent = self.transactions.get((one.user, request.parent))
+                if parent is not None and parent.held and self.turn.is_held:
+                    self.locks.admit(lambda other: other is one)
                 return
             # One that has its own locks again must not take those of a slower one.
             is_new = request.held_at is None and request.written is None and (request.keys or request.wanted_ids)
@@ -291,7 +296,10 @@ class Coordinator:
             self.site.statistics.deadlock_count += 1
             if messages.BRANCH in one.held:
                 self._failed_statement = self._branch_statement
-            self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=self.waits.holder(one, (key, mode))))
+            holder = self.waits.holder(one, (key, mode))
+            if key == messages.BRANCH or (messages.BRANCH in one.held and messages.BRANCH in self.locks.queues):
+                holder += ". Transactions change the schema one at a time, so run definitions before other writes"
+            self._decide(one, messages.LockAnswer(_Verdict.DEADLOCK, holder=holder))
         return False
 
     def _busy(self, one: OpenTransaction, request: messages.LockRequest) -> messages.Keys:
@@ -342,6 +350,9 @@ class Coordinator:
                 self._failed_statement = None
         elif request.wanted_ids and answer.changed is not None:
             answer.ids = {table: self._new_ids(one, table, *wanted) for table, wanted in request.wanted_ids.items()}
+        if not (busy or request.snapshot):
+            whole = (key for key, mode in request.keys.items() if mode == messages.WRITE)
+            answer.next_ids = {key: recent.next_ids[key] for key in whole if key in recent.next_ids}
         if request.pack and not busy:
             answer.is_packed = self.locks.maybe_pack(one, request.pack, request.keys | answer.id_keys)
         self._decide(one, answer)
@@ -380,6 +391,12 @@ class Coordinator:
             self.locks.release(one, {messages.COMMIT: 0})
 
     # -- life --------
+
+    @property
+    def given_ids(self) -> GivenIds:
+        """What the next coordinator of the database on this node inherits."""
+        recent = self._heads.recent
+        return recent.inherited or GivenIds(recent.head.tag, recent.next_ids)
 
     def look(self) -> None:
         """End the transactions of silent clients, and keep the turn. It is called every 200 ms."""

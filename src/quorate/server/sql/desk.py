@@ -19,12 +19,14 @@ from quorate.store import Backend, Caller, Reply, ReplyError, commands, needs_fo
 
 if TYPE_CHECKING:
     from quorate.server.sql.coordinator import Coordinator
+    from quorate.server.sql.recent_commits import GivenIds
 
 FORMAT: Final = 4
 _TURN: Final = re.compile(r"quorate:sql:\{([\w.@+-]+)\}:turn:([^:]*)")
 _NAME_BYTES_MAX: Final = 200
 _BODY_BYTES_MAX: Final = 4 << 20
 _COORDINATOR_COUNT_MAX: Final = 20_000
+_IDLE_DATABASE_COUNT_MAX: Final = 1_000
 _FORWARD_FOR: Final = seconds(5)
 _LEASE: Final = seconds(3)
 _NO_LEADER: Final = ReplyError("NOTLEADER", "the database has no coordinator at the moment; nothing was done")
@@ -49,6 +51,8 @@ class Desk:
         # Token → the group, the node that has the request, the deadline, and where the reply goes.
         self._forwarded: dict[int, tuple[Replica, NodeId, int, Send]] = {}
         self._token = 0
+        # What the latest coordinators that have ended leave, by the name of their turn.
+        self._given_ids: dict[bytes, GivenIds] = {}
         self._statistics = SqlStatistics()
         # The last time at which a group had another coordinator than it has now.
         self._changed_at = dict.fromkeys(replicas, self._clock.now())
@@ -123,12 +127,16 @@ class Desk:
         until = self._changed_at[replica] + _LEASE * has_clients
         site = Site(context.env, self._clock, self._node, replica, parts[1], parts[2], turn, until, self._statistics)
         site.exceeds_quota = lambda user, args: bool(self.quota and self.quota(user, 0, args))
-        found = self.coordinators[turn] = Coordinator(site)
+        found = self.coordinators[turn] = Coordinator(site, self._given_ids.pop(turn, None))
         return found
 
     def _remove(self, coordinator: "Coordinator") -> None:
         coordinator.close()
         del self.coordinators[coordinator.site.turn]
+        if coordinator.given_ids.next_ids:
+            self._given_ids[coordinator.site.turn] = coordinator.given_ids
+        if len(self._given_ids) > _IDLE_DATABASE_COUNT_MAX:
+            del self._given_ids[next(iter(self._given_ids))]
         if coordinator.transactions:
             self._changed_at[coordinator.site.replica] = self._clock.now()
 

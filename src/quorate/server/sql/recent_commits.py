@@ -5,7 +5,7 @@ turn, or comes from a restore. Nothing is known about what it has changed, so th
 """
 
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.sqlcore import Head, messages
 
@@ -21,12 +21,21 @@ class _Half:
     uses: dict[str, list[int]] = field(default_factory=dict)
 
 
+class GivenIds(NamedTuple):
+    """The next ids while a version is current. They are also above those of inserts that were rolled back."""
+
+    tag: bytes
+    next_ids: dict[str, int]
+
+
 class RecentCommits:
     """See the module."""
 
     def __init__(self) -> None:
         self.head = Head()
         self.next_ids: dict[str, int] = {}
+        # Those of an earlier coordinator, until the first head is seen.
+        self.inherited: GivenIds | None = None
         # The sequence of the last head that was not announced, except for the first one that was seen.
         self.foreign_sequence = 0
         # How often the history has begun again.
@@ -49,8 +58,11 @@ class RecentCommits:
             if head.tag + messages.UNLISTED == tag and messages.DATABASE not in transactions[0].keys:
                 for table in transactions[0].keys:
                     self.next_ids.pop(table, None)
+            elif self.inherited is not None and self.inherited.tag == head.tag:
+                self.next_ids = dict(self.inherited.next_ids)
             else:
                 self.next_ids = {}
+            self.inherited = None
             self._young, self._old, transactions = _Half(), _Half(), []
         elif len(self._young.uses) + len(self._young.versions) > KEY_COUNT_MAX:
             self._young, self._old = _Half(), self._young

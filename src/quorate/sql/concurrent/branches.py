@@ -28,10 +28,12 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError
+from quorate.sql.concurrent.branch_ids import take_over_ids
 from quorate.sql.concurrent.branch_rows import BranchRows
 from quorate.sql.concurrent.following import MissingLogError, commits_between, keys_of_longer_logs
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.orphans import Orphans
+from quorate.sql.concurrent.own_sequences import SEQUENCES
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.row_keys import KEY_SHARERS, RowKeys
@@ -104,7 +106,7 @@ def table_keys(
 
 def keys_of_reads(tables: Iterable[str]) -> messages.Keys:
     """Return what keeps some tables unchanged. As in PostgreSQL, sequences are not a part of a snapshot."""
-    return {name: messages.WRITE for name in tables if name != "quorate_sequences"}
+    return {name: messages.WRITE for name in tables if name != SEQUENCES}
 
 
 def _fills_new_table(origin: Schema, actions: Iterable[tuple[int, str, str]]) -> bool:
@@ -270,6 +272,7 @@ class Branch:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
         self.own(keys)
+        take_over_ids(self._space, self._locks, keys)
 
     def own(self, keys: messages.Keys) -> None:
         """Note locked tables, which no commit after the shown version may have changed."""
@@ -281,7 +284,10 @@ class Branch:
         """Give up what it has locked since one of its savepoints, after a rollback to that."""
         if not self.locks_reads:  # otherwise the application still knows what it has read
             self._locks.release(trail_count, WHOLE_DATABASE)
-        self.owned = {key: since for key, since in self.owned.items() if self._locks.held.get(key) == messages.WRITE}
+        kept = {key: since for key, since in self.owned.items() if self._locks.held.get(key) == messages.WRITE}
+        for key in self.owned.keys() - kept.keys():
+            self._space.recorder.repositioned.pop(key, None)
+        self.owned = kept
         self._planner = None
         self.rows.cut(len(self._space.log))
 
@@ -309,6 +315,7 @@ class Branch:
             marks.hit("sql: a branch replayed other commits")
             space.finish_queries()
             logs = commits_between(space.session, self.applied, head.sequence)
+            repositioned = space.recorder.repositioned.copy()
             space.run("SAVEPOINT others")
             try:
                 self._replay(logs)
@@ -316,6 +323,8 @@ class Branch:
                 if space.engine.in_transaction:
                     space.run("ROLLBACK TO others; RELEASE others")
                 raise
+            finally:
+                space.recorder.repositioned = repositioned  # the steps of others restart no ids
             space.run("RELEASE others")
             self.applied = head.sequence
             if space.branch is not None:

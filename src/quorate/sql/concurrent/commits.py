@@ -19,6 +19,7 @@ from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import SERIALIZABLE
+from quorate.sql.concurrent.own_sequences import IDS
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
@@ -90,6 +91,10 @@ def _report(tx: RowTransaction) -> messages.LockRequest:
         is_new = change.old is None or (change.new is not None and change.new_rowid != change.old_rowid)
         if is_new and last_ids.get(change.table, 0) < change.new_rowid <= messages.ID_MAX:
             last_ids[change.table] = change.new_rowid
+        if change.table == IDS and change.new is not None:
+            table, last_id = change.new
+            if isinstance(last_id, int) and last_ids.get(table, 0) < last_id <= messages.ID_MAX:
+                last_ids[str(table)] = last_id
     written = messages.Written(tx.uses.reported(), last_ids)
     return messages.LockRequest(snapshot=tx.space.head.tag, tables=tx.read_tables, written=written)
 

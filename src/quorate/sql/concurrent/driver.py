@@ -15,7 +15,7 @@ import apsw
 from quorate.client import fork_count
 from quorate.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.sql.concurrent import commits
+from quorate.sql.concurrent import commits, kept_steps
 from quorate.sql.concurrent.estimates import Estimates
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.item_batches import ItemBatches
@@ -88,6 +88,8 @@ class Driver:
         self.clock = StatementClock(session.store.presence.now, options.statement_timeout_s)
         self.calls = ReadLog()
         self.idle_timeout_s = options.idle_timeout_s
+        # `LockRequest.parent` for its next transaction.
+        self.parent = b""
         self._is_joined = options.is_joined
         self.is_running = False
         # The running `executemany`, and whether an error of the latest write undoes exactly that write.
@@ -192,6 +194,7 @@ class Driver:
         finally:
             self.is_running = False
             self.clock.stop()
+            self.space.sequences.of_statement.clear()
             if holder is not None:
                 holder.idle_since_ns = self.clock.now()
                 if tx is not None and (why := tx.refusal or holder.refusal) and tx is self.tx:
@@ -232,6 +235,8 @@ class Driver:
             error._transaction = tx.holder.id
         if tx is None or tx.failure is not None or tx.refusal:
             return error
+        if isinstance(error, (sqlite3.Error, apsw.Error)):
+            kept_steps.keep_after_error(tx)
         if (tx.writes_pages and not space.engine.in_transaction) or space.temporary.are_lost:
             if isinstance(error, apsw.ConstraintError) and not self._is_joined:  # OR ROLLBACK
                 self._end()
@@ -397,7 +402,7 @@ class Driver:
         self.level = level
 
     def _holder_factory(self) -> Callable[[], LockHolder]:
-        return partial(LockHolder, self.space.session, self.clock, self.idle_timeout_s)
+        return partial(LockHolder, self.space.session, self.clock, self.idle_timeout_s, self.parent)
 
     def _begin(self) -> RowTransaction:
         self.tx = RowTransaction(self.space, self.level, self.calls, self._holder_factory())
@@ -475,6 +480,13 @@ class Driver:
             tx.release_savepoint(0)
 
     def _end(self) -> None:
+        try:
+            if self.tx and self.space.sequences.may_have_moved and self.space.session.store.fork_count == fork_count():
+                kept_steps.keep_at_end(self.tx)
+        finally:
+            self._release_all()
+
+    def _release_all(self) -> None:
         tx, self.tx = self.tx, None
         if tx is not None:
             try:

@@ -44,7 +44,9 @@ _shown: Final = lru_cache(1_024)(without_literals)
 class LockHolder(Attendee):
     """See the module."""
 
-    def __init__(self, session: Session, clock: StatementClock, idle_timeout_s: float | None) -> None:
+    def __init__(
+        self, session: Session, clock: StatementClock, idle_timeout_s: float | None, parent: bytes = b""
+    ) -> None:
         presence = self._presence = session.store.presence
         super().__init__(presence, work=current_work.get(), idle_timeout_s=idle_timeout_s)
         # Each key that it has got, with the mode that it had before.
@@ -57,9 +59,12 @@ class LockHolder(Attendee):
         self.loss_count = 0
         # That of the latest answer.
         self.era = ""
+        # `LockAnswer.next_ids`, until a branch has taken them over or the lock has ended.
+        self.next_ids: dict[str, int] = {}
         # The body of a QUORATE.EXEC that goes with its rows.
         self.attached = b""
         self._session, self._clock, self._fork_count = session, clock, fork_count()
+        self._parent = parent
         self._line: Line | None = None
         self._registration = 0
         # Whether a commit was sent whose outcome is unknown.
@@ -91,6 +96,9 @@ class LockHolder(Attendee):
             raise
         self._is_in_doubt, self.held_at = False, answer.sequence or self.held_at
         self.era = answer.era
+        for table, next_id in answer.next_ids.items():
+            if self.held.get(table) != messages.WRITE:  # otherwise a branch may have restarted them since
+                self.next_ids[table] = next_id
         if answer.is_packed:
             marks.hit("sql: locks were packed")
             self._note({key: mode for key, mode in request.keys.items() if "\0" not in key})
@@ -223,6 +231,7 @@ class LockHolder(Attendee):
         """Send a request until it no longer waits."""
         self.number += 1
         request.transaction, request.number, request.registration = self.id, self.number, self._registration
+        request.parent = self._parent
         request.origin = None if self._registration else self.origin
         request.statement = _shown(self.statement[:_SHOWN_LENGTH])
         clock, timeout_s = self._clock, min(self._session.timeout_s, wait_s)
@@ -253,6 +262,7 @@ class LockHolder(Attendee):
             raise deadlock(answer.holder)
         if answer.verdict is not _Verdict.LOST:
             self._registration = answer.registration
+            self.reclaimed_as = 0
         return answer
 
     def _send(self, request: messages.LockRequest) -> messages.LockAnswer:
@@ -290,10 +300,13 @@ class LockHolder(Attendee):
 
     async def is_awaited_by(self, key: str) -> bool:
         """Return whether the holder of a key waits for this transaction, whose own thread must be waiting for this."""
+        if self.is_reclaiming:  # a new number would end that
+            return False
         verdicts = []
+        registration = self.reclaimed_as or self._registration
         for keys in ({key: messages.PASS}, {}):  # the second request withdraws the first
             self.number += 1
-            request = messages.LockRequest(self.id, self.number, self._registration, keys=keys, wait_ms=0)
+            request = messages.LockRequest(self.id, self.number, registration, keys=keys, wait_ms=0)
             request.statement = _shown(self.statement[:_SHOWN_LENGTH])
             with contextlib.suppress(QuorateError):
                 verdicts.append(messages.LOCK_ANSWERS.decode(await self._presence.ask(request)).verdict)
@@ -330,6 +343,7 @@ class LockHolder(Attendee):
             if not (kept and key in kept):
                 lowered[key] = self.held[key] = before
                 self.untold.pop(key, None)
+                self.next_ids.pop(key, None)
                 if not before:
                     del self.held[key]
         if messages.DATABASE in lowered:

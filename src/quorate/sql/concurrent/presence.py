@@ -59,6 +59,8 @@ class Attendee:
         self.packs = Packs()
         # Whether its locks are being taken again in the background.
         self.is_reclaiming = False
+        # The registration under which that has last happened, until its own thread has made a request.
+        self.reclaimed_as = 0
         # Until this time, its own requests renew its lease.
         self.heard_until_ns = 0
 
@@ -235,7 +237,7 @@ class Presence:
                 request.transaction = one.id
                 request.number = number
                 request.patience = messages.Patience.NOWAIT
-                await self.ask(request)
+                one.reclaimed_as = messages.LOCK_ANSWERS.decode(await self.ask(request)).registration
         one.is_reclaiming = False
         if one.id not in self.attendees:
             await self._end(one)

@@ -8,6 +8,7 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from quorate.kernel import marks, seconds
+from quorate.sql.concurrent import kept_steps
 from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, keys_of_reads, table_keys
 from quorate.sql.concurrent.defaults import Defaults, UsedFunctions
 from quorate.sql.concurrent.holder import LockHolder
@@ -16,6 +17,7 @@ from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.options import READ_COMMITTED, SERIALIZABLE
 from quorate.sql.concurrent.orphan_lists import OrphanList
 from quorate.sql.concurrent.orphans import Orphans
+from quorate.sql.concurrent.own_sequences import SEQUENCES, SequencePositions
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.read_locks import UnlockedReads
 from quorate.sql.concurrent.row_keys import add_referenced
@@ -144,6 +146,8 @@ class RowTransaction:
     ) -> None:
         """Add a result. Beyond a limit, only its tables are kept."""
         if not tables and is_repeated is None:  # it has read only temporary tables
+            return
+        if tables == (SEQUENCES,):  # as in PostgreSQL, they are not a part of a snapshot
             return
         if len(self.results) < _READ_COUNT_MAX:
             self.results.append(ShownResult(len(self.space.log), tables, is_repeated, source))
@@ -460,6 +464,7 @@ class RowTransaction:
                 space.defers_all,
                 len(self.trigger_events),
                 len(self.copies),
+                len(space.sequences.definitions),
                 had_log=not self.writes_pages,
             )
         )
@@ -482,6 +487,7 @@ class RowTransaction:
         else:
             savepoint = self.savepoints[number]
             length = space.savepoints[number].length
+        positions = self._save_steps(savepoint, number)
         has_image = space.temporary.has_image(number)
         space.roll_back_to(number, may_replay=not self.writes_pages)
         space.definition_count += space.has_definitions
@@ -517,6 +523,16 @@ class RowTransaction:
             self.branch.release_tables(savepoint.trail_count)
         if self.holder is not None and not self.writes_pages and len(self.holder.trail) > savepoint.trail_count:
             self.holder.release(savepoint.trail_count)
+        kept_steps.restore_own(self, positions)
+
+    def _save_steps(self, savepoint: Savepoint, number: int) -> SequencePositions:
+        """Prepare its sequences for a rollback, and return their positions. See `kept_steps.py`."""
+        positions = kept_steps.positions_to_keep(self, savepoint.definition_count)
+        del self.space.sequences.definitions[savepoint.definition_count :]
+        if positions and self.branch is not None and self._can_resume_log(number):
+            later = dict(self.locks.trail[savepoint.trail_count :])
+            kept_steps.commit_released(self, positions, () if savepoint.had_log else self.branch.owned.keys() - later)
+        return positions
 
     def _can_resume_log(self, number: int) -> bool:
         """Above read committed only its locks protect its latest reads, so they last until it fails or ends."""

@@ -25,6 +25,8 @@ class Savepoint:
     defers_all: bool = False
     event_count: int = 0
     copy_count: int = 0
+    # Of `OwnSequences.definitions`.
+    definition_count: int = 0
     # Whether the log had all changes of stored tables.
     had_log: bool = True
 

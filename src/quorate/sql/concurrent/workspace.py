@@ -18,6 +18,7 @@ from quorate.sql.concurrent import following
 from quorate.sql.concurrent.cached_ids import CachedIds
 from quorate.sql.concurrent.deferrals import Deferrals
 from quorate.sql.concurrent.foreign_definitions import STATISTICS, SchemaDifference, listing_of, term_tables
+from quorate.sql.concurrent.own_sequences import OwnSequences
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.recorder import Recorder
 from quorate.sql.concurrent.results import PendingRows
@@ -83,6 +84,7 @@ class Workspace(ShownSchemas):
         # Whether a branch locks the tables that it copies into a new one. PostgreSQL does not.
         self.locks_sources = True
         self.cached_ids = CachedIds()
+        self.sequences = OwnSequences(engine)
         # Queries that may still read from the shown version.
         self.pending: weakref.WeakSet[PendingRows] = weakref.WeakSet()
         # Rows that SQLite has counted as changed although the application has not changed them; and those replayed.
@@ -473,6 +475,7 @@ class Workspace(ShownSchemas):
             self.session.pinned = None
             self.definition_count, self.has_definitions = self.definition_count + self.has_definitions, False
             self.deferrals.clear()
+            self.sequences.clear()
             self.recorder.repositioned.clear()
             self.log, self.savepoints, self.defers_all = RowLog(), [], False
             self.replayed_count = 0

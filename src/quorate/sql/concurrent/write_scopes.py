@@ -61,6 +61,8 @@ class ScopedWrite:
         self._items = items
         self._is_plain = is_plain
         self.scope = self._narrowest_scope()
+        if self._kind is StatementKind.WRITE and space.sequences.includes_ids:
+            space.sequences.may_have_moved = True
         self._renews_copies = tx is not None and bool(tx.copies) and not has_temporary_rows(space)
 
     @property

@@ -20,6 +20,7 @@ from quorate.kernel import SECOND
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.own_sequences import IDS, SequenceName, SequencePosition
 from quorate.sql.concurrent.runs import UnloggableError
 from quorate.sql.databases.errors import ended
 from quorate.sql.databases.sessions import Session
@@ -133,6 +134,8 @@ class ConnectionFunctions:
         self.temporary_sequences = TemporarySequences()
         self.settings = SessionSettings(partial(_required, self._driver, "settings"), _user_of(session))
         self._apart = SequenceConnection(connect, self._driver)
+        if driver is not None:
+            driver.space.sequences.commit_apart = self._apart.commit_positions
         # Returns the schema that the running statement sees. Each typed connection sets it.
         self.shown_catalog: Callable[[], Catalog] | None = None
         # The rows of pg_catalog, and whether this statement has checked that they are current.
@@ -361,6 +364,10 @@ class ConnectionFunctions:
             if not str(error).startswith("no such table"):
                 raise
             value = None
+        if is_here and value is not None and driver is not None:
+            driver.space.sequences.note_call(
+                SequenceName(sequences.TABLE, name), SequencePosition(value, *position[1:])
+            )
         if value is None and shortened(name) != name:
             return self._step(quoted(shortened(name)), *position)
         is_of_ids, value = value is None, self._step_ids(name, position) if value is None else value
@@ -411,6 +418,8 @@ class ConnectionFunctions:
         last_row = self._engine.last_insert_rowid()
         sequences.set_last_id(self._run_here, table, value - (not is_called))
         self._engine.set_last_insert_rowid(last_row)
+        if driver is not None:
+            driver.space.sequences.note_call(SequenceName(IDS, table), SequencePosition(value - (not is_called)))
         return value
 
     def _serial_sequence(self, table_name: str, column_name: str) -> str | None:

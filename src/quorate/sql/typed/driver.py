@@ -267,6 +267,7 @@ class TypedDriver:
         # Several connections can share one driver.
         self._functions.shown_catalog = self._shown_catalog
         self._functions.is_strict = self._connection._is_strict
+        self._space.sequences.includes_ids = self._connection._is_strict
         self._settings.zone_of_connection = self._connection._time_zone
         check_text(self._space.engine, sql, ProgrammingError)
         statements = plain_statements(sql) or (PlainStatement("", ""),)

@@ -7,9 +7,12 @@ from typing import Any, NamedTuple, TypeVar
 
 from quorate.client import fork_count
 from quorate.sql.concurrent import commits
+from quorate.sql.concurrent.branch_ids import has_stored_ids
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.new_ids import lowest_new_id
+from quorate.sql.concurrent.own_sequences import IDS, SEQUENCES, SequencePosition, SequencePositions
 from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import deadlock
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
@@ -44,6 +47,8 @@ class SequenceConnection:
         if self._other is None:
             self._other = self._connect()
             self._other._driver.clock.on_wait = partial(_check_caller, self._caller)
+        caller = self._caller()
+        self._other._driver.parent = caller.tx.holder.id if caller and caller.tx and caller.tx.holder else b""
         rows: list[Any] = self._other.execute(sql, parameters).fetchall()
         return rows
 
@@ -64,6 +69,10 @@ class SequenceConnection:
             return driver.guarded("nextval", partial(work, driver.tx))
         finally:
             self._other.rollback()
+
+    def commit_positions(self, positions: SequencePositions) -> None:
+        """Move sequences forward that the caller has locked. See `kept_steps.py`."""
+        self._in_transaction(partial(_commit_positions, positions))
 
     # -- sequences of their own --------
 
@@ -152,14 +161,7 @@ def _commit_id(name: str, keys: messages.Keys, lowest: int, tx: RowTransaction) 
     if not answer.ids:
         raise _CoordinatorChangedError
     [number] = answer.ids[name]
-    # Earlier nodes and clients replay this as any other row, and refuse it if the old one differs.
-    found: list[Any] = space.run("SELECT rowid, * FROM main.sqlite_sequence WHERE name = ?", (name,)).fetchall()
-    if found:
-        change = RowChange("sqlite_sequence", found[0][0], found[0][1:], found[0][0], (name, number))
-    else:
-        rowid = space.run("SELECT coalesce(max(rowid), 0) + 1 FROM main.sqlite_sequence").get
-        change = RowChange("sqlite_sequence", 0, None, rowid, (name, number))
-    space.log.add(change)
+    space.log.add(_last_id_change(space, name, number))
     space.replay(space.log)
     if any(not one.name.startswith(INTERNAL) for one in space.schema.triggers):
         tx.uses.add(answer.id_keys, {})  # a trigger takes ids from its snapshot, which this makes stale
@@ -171,3 +173,44 @@ def _commit_id(name: str, keys: messages.Keys, lowest: int, tx: RowTransaction) 
     if locks.loss_count:
         raise _CoordinatorChangedError
     return number
+
+
+def _last_id_change(space: Workspace, name: str, number: int) -> RowChange:
+    """Earlier nodes and clients replay this as any other row, and refuse it if the old one differs."""
+    found: list[Any] = space.run(f"SELECT rowid, * FROM main.{IDS} WHERE name = ?", (name,)).fetchall()
+    if found:
+        return RowChange(IDS, found[0][0], found[0][1:], found[0][0], (name, number))
+    rowid = space.run(f"SELECT coalesce(max(rowid), 0) + 1 FROM main.{IDS}").get
+    return RowChange(IDS, 0, None, rowid, (name, number))
+
+
+def _is_ahead(position: SequencePosition, row: sequences.SequenceRow) -> bool:
+    distance = (position.last - row.last) * row.increment
+    if not distance:
+        return position.is_called > row.is_called
+    return row.lowest <= position.last <= row.highest and (distance > 0 or bool(row.cycles))
+
+
+def _commit_positions(positions: SequencePositions, tx: RowTransaction) -> None:
+    """It takes no locks. But it reports their keys as written, so that the statements that wait run again."""
+    space = tx.space
+    tx.show_current()
+    stored = sequences.all_sequences(lambda *call: space.run(*call).fetchall())
+    for (home, name), position in positions.items():
+        if home == SEQUENCES:
+            if name not in stored or not _is_ahead(position, stored[name]):
+                continue
+            change = RowChange(home, 0, tuple(stored[name]), 0, (*stored[name][:-2], *position))
+            key = sequences.key_of_sequence(name)
+        else:
+            if not has_stored_ids(space, name):
+                continue
+            next_id = lowest_new_id(space.engine, space.schema.table(space.engine, name))
+            if position.last < next_id:
+                continue
+            change = _last_id_change(space, name, position.last)
+            key = messages.row_key(name, next_id)
+        space.log.add(change)
+        space.replay(space.log, len(space.log) - 1)
+        tx.uses.add({messages.group_of(key): messages.SHARE, key: messages.WRITE}, {})
+    commits.commit(tx)

@@ -6,11 +6,12 @@ A definition locks only that row. The steps of the other sequences go on, and it
 from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from quorate.sql.concurrent.own_sequences import SEQUENCES
 from quorate.sql.concurrent.row_keys import key_of_named_row
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlvalues import sql_error
 
-TABLE: Final = "quorate_sequences"
+TABLE: Final = SEQUENCES
 Run: TypeAlias = Callable[..., list[Any]]
 """Runs a statement of SQLite with its parameters."""
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.concurrent.own_sequences import IDS, SequenceName
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
@@ -154,11 +155,18 @@ def set_last_id(editor: Editor, table: TableDefinition, value: int) -> None:
             editor.run(f"INSERT INTO {ids} VALUES (?, ?)", (table.name, value))
 
 
+def note_end_of_ids(editor: Editor, table: str) -> None:
+    """Prepare for restarting or dropping the ids of a locked table. See `own_sequences.py`."""
+    if editor.schema_of(table) == "main":
+        editor.guarded(lambda: editor.tx.space.sequences.note_end(SequenceName(IDS, table)))
+
+
 def restart(editor: Editor, table: TableDefinition, column: ColumnDefinition, value: int | None = None) -> None:
     """Set the next value of a column; by default to its first one."""
     if sequence := sequence_of(column):
         editor.site.define(f"ALTER SEQUENCE {sequence} RESTART {'' if value is None else value}")
     else:
+        note_end_of_ids(editor, table.name)
         set_last_id(editor, table, (first_id(column) if value is None else value) - 1)
 
 
@@ -166,6 +174,8 @@ def alter_ids(editor: Editor, change: IdsChange) -> None:
     """Run ALTER SEQUENCE for a rowid."""
     if change.start is not None or change.cache_count is not None:
         editor.lock(change.table)
+    elif change.restarts:
+        editor.lock(keys=[change.table])
     table = editor.find(change.table)
     if (key := rowid_column(table)) is None:
         raise sql_error("42P01", f'the key of "{table.name}" no longer has a sequence')
@@ -176,6 +186,7 @@ def alter_ids(editor: Editor, change: IdsChange) -> None:
     if count != sequences.cache_size(key.identity_options):
         set_cache_count(editor, table, key, count)
     if change.restarts:
+        note_end_of_ids(editor, table.name)
         sequences.set_last_id(
             editor.site.run, table.name, (change.next_id or first_id(key)) - 1, editor.schema_of(table.name)
         )
@@ -245,6 +256,8 @@ def _with_source(
     if column.default and not sequence_of(column):
         raise sql_error("42601", f'the column "{column.name}" has both a default and an identity')
     column = replace(column, is_nullable=False)
+    if is_temporary and editor.site.is_strict and editor.catalog.describe(table.name) is None:
+        is_key = False  # a rollback would give the ids of rows again
     if is_key and _PLAIN.fullmatch(column.identity_options) and _suits_rowid(editor, table, column):
         old = editor.catalog.describe(table.name)
         if not sequence_of(column) and (old is None or rowid_column(old) is None):

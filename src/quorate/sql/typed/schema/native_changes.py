@@ -11,6 +11,7 @@ from typing import Final
 
 import apsw
 
+from quorate.sql.concurrent.own_sequences import IDS, SequenceName
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import Editor, current_notes
 from quorate.sql.typed.schema.index_texts import names_in
@@ -35,6 +36,8 @@ def rename_table(editor: Editor, old: str, new: str) -> None:
         editor.edit(edits)
     else:
         _run_on_whole_schema(editor, statement, old)
+    if editor.schema_of(new) == "main":
+        editor.tx.space.sequences.note_rename(SequenceName(IDS, old), new)
 
 
 def set_aside(editor: Editor, old: str, new: str) -> None:

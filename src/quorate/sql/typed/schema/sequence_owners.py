@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.sql.concurrent.own_sequences import SequenceName
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import (
@@ -113,6 +114,12 @@ class _StoredSequences:
 
     def write(self, name: str, row: SequenceRow | None, *, restarts: bool) -> None:
         query = self._editor.query
+        own = self._editor.tx.space.sequences
+        options = [one[1:-2] for one in query(f"SELECT * FROM {TABLE} WHERE name = ?", (name,))]
+        if row is None or restarts or options != [row[1:-2]]:
+            own.note_end(SequenceName(TABLE, name))
+        else:
+            own.note_rename(SequenceName(TABLE, name), row.name)
         (current,) = query(f"DELETE FROM {TABLE} WHERE name = ? RETURNING last, is_called", (name,)) or [None]
         if row is not None:
             position = row[-2:] if current is None or restarts else current

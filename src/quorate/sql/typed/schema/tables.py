@@ -132,6 +132,8 @@ def rebuild(editor: Editor, table: TableDefinition, values: Mapping[str, str] | 
     positions = {one.name: identities.last_value(editor, one) for one in table.columns}
     old, table = editor.find(table.name), identities.with_identities(editor, table)
     name, schema, last_id = quoted(table.name), editor.schema_of(table.name), identities.last_id(editor, table.name)
+    if identities.rowid_column(old) and not identities.rowid_column(table):
+        identities.note_end_of_ids(editor, table.name)
     derived = [one for one in old.all_indexes if helpers_of(editor, one.name)]
     for index in derived:
         drop_index(editor, index.name, is_rebuilt=True)
@@ -229,6 +231,7 @@ def drop_tables(editor: Editor, names: list[str], *, cascades: bool) -> None:
             if folded(child.name) not in map(folded, names):
                 drop_reference(editor, child.name, key, table.name, cascades=cascades)
         drop_users(editor, table.name, cascades=cascades)
+        identities.note_end_of_ids(editor, table.name)
         for name in [*_term_tables(editor, table), table.name]:
             editor.run(f"DROP TABLE {quoted(name)}")
         for column in table.columns:
