@@ -42,6 +42,7 @@ def test_a_second_migration_stops_no_writer_and_its_errors_name_the_cause(site, 
     one.execute("BEGIN; CREATE TABLE made (n int)")
     with pytest.raises(LockTimeout, match=r"the schema .* one at a time"):
         impatient.execute("CREATE TABLE more (n int)")
+    assert not site.coordinator.locks.queues
     other.execute(f"BEGIN; {ADD}")
     requests = [(one, ADD), (other, "ALTER TABLE notes ADD c int")]
     loser, text = requests.pop(victim)

@@ -67,6 +67,8 @@ class LockHolder(Attendee):
         self._parent = parent
         self._line: Line | None = None
         self._registration = 0
+        # Whether its last request may still be in a queue, although it has neither locks nor a registration.
+        self._is_queued = False
         # Whether a commit was sent whose outcome is unknown.
         self._is_in_doubt = False
         session.attendance.replace(self)
@@ -243,7 +245,8 @@ class LockHolder(Attendee):
             is_releasing = self._session.store.writers.is_releasing
             answer = self._send(request)
             self.heard_until_ns = clock.now() + int(BEAT_S * SECOND)
-            if answer.verdict is not _Verdict.WAITING:
+            self._is_queued = answer.verdict is _Verdict.WAITING
+            if not self._is_queued:
                 break
             clock.note_wait(-now + (now := clock.now()))
             awaited = describe_wait(answer)
@@ -348,7 +351,7 @@ class LockHolder(Attendee):
                     del self.held[key]
         if messages.DATABASE in lowered:
             lowered[messages.DATABASE] = messages.SHARE
-        if not self.held and (lowered or self._registration) and not self.end_turn:
+        if not self.held and (lowered or self._registration or self._is_queued) and not self.end_turn:
             self._tell_end()
         elif lowered and not self.refusal:
             for keys in in_parts(lowered):
@@ -357,6 +360,7 @@ class LockHolder(Attendee):
     def _tell_end(self) -> None:
         """Wait for this, so that the next transaction finds the rows free. If it fails, the line has closed."""
         self._registration = 0
+        self._is_queued = False
         if self._line is not None:
             args = [b"QUORATE.SQL", self._presence.turn, messages.encode(messages.End(self.id, self.number))]
             with contextlib.suppress(QuorateError):
@@ -368,7 +372,7 @@ class LockHolder(Attendee):
             self._presence.attendees.pop(self.id, None)
             if self._session.attendance.current is self:
                 self._session.attendance.replace(None)
-            if not is_released and (self.held or self._registration):
+            if not is_released and (self.held or self._registration or self._is_queued):
                 self._tell_end()
             if self._line is not None:
                 line, self._line = self._line, None
