@@ -420,6 +420,20 @@ def growth(
         collections(size=[max(1, elements // 100), elements])
 
 
+@app.command()
+def long_commands(
+    cases: Annotated[list[str] | None, typer.Argument(help="Such as script, multi or unlink; none: all.")] = None,
+    nodes: Annotated[int, typer.Option(min=1)] = 1,
+) -> None:
+    """Measure how long other clients wait beside a long command whose keys are not cached."""
+    from benchmarks.long_commands import CASES, measure_long_commands
+    from quorate.runtime import run
+
+    if unknown := [name for name in cases or () if name not in CASES]:
+        raise typer.BadParameter(f"unknown case {unknown[0]!r} (known: {', '.join(CASES)})")
+    run(measure_long_commands(cases or list(CASES), nodes, typer.echo))
+
+
 @app.command("import")
 def import_(
     size: Annotated[
