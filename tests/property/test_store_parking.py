@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -38,7 +39,7 @@ def script(body, key=None):
 class Replicas:
     """Stores that apply one log. The first computes drafts as a leader does, the others only after the commit."""
 
-    def __init__(self, count=2, piece_count=600):
+    def __init__(self, count=2, piece_count=600, **changed):
         limits = Limits(
             database_count=SYSTEM + 1,
             system_database=SYSTEM,
@@ -47,6 +48,7 @@ class Replicas:
             command_element_count_max=piece_count,
             long_element_count_max=10**6,
         )
+        limits = replace(limits, **changed)
         self.stores = [KeyValueStore(MemoryBase(), limits) for _ in range(count)]
         self.first, self.time_ms, self.origins, self.ends = self.stores[0], 1, itertools.count(1), []
         self.changes = []

@@ -363,6 +363,24 @@ def test_histories_are_linearizable_under_faults(seed):
         run(lambda bed: Workload(bed, seed).check(FAULTS), seed, group_count=1 + seed % 2)
 
 
+@pytest.mark.parametrize("seed", search(range(1, 21), quick_count=1))
+def test_histories_are_linearizable_if_loads_make_commands_long(seed, monkeypatch):
+    """Every pair of keys exceeds the budget. Restarts give the nodes different caches."""
+
+    def find_and_note(space, key):
+        entry, store = find(space, key), space.store
+        if store.undo is not None and space.db == 0 and not store.is_querying:
+            used.setdefault(store.undo, set()).add(key)
+        return entry
+
+    find, used = Space.find, {}
+    monkeypatch.setattr(Space, "find", find_and_note)
+    monkeypatch.setattr(raft_recovery, "Limits", lambda **given: Limits(load_count_max=1, **given))
+    with marks.expect("store: a write met a reserved key"):
+        run(lambda bed: Workload(bed, seed).check(FAULTS), seed)
+    assert max(map(len, used.values())) == 1, "a write has used too many keys in one piece"
+
+
 def skip_nothing(self, _commands):
     self.is_skipping = False
 

@@ -110,6 +110,8 @@ class Limits:
     entry_element_count_max: int = 1_000_000
     # Above those two, a Redis command runs in slices, up to this cost; see `state/slices.py`. 0: it is refused.
     long_element_count_max: int = 0
+    # It also runs in slices if it needs more keys and pages than this; see `state/load_budget.py`.
+    load_count_max: int = 4_000
     # Bytes that one command or transaction stores by copying or padding, so without having them in its arguments.
     created_bytes_max: int = 64 * 1024 * 1024
     # Client sessions remembered; the least recently used one is evicted first.

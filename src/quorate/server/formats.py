@@ -47,6 +47,7 @@ Format 5 added these:
 
 - Long writes are parked, with `QUORATE.PARKED` and the system keys `long:command` and `long:progress`. Commands can be
   skipped, and are then logged again. A draft uses the current format, so a later one must end it when it is raised.
+  A write is also long if it uses many keys or pages (`store/state/load_budget.py`).
 
 These are written in any format, because earlier releases ignore them:
 

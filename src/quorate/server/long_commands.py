@@ -113,7 +113,7 @@ class LongCommands:
     def _query(self, command: Command) -> Reply | NeedsLog:
         refusal = WITNESS if self._is_witness() else _PAUSED if self._group.is_paused else None
         try:
-            return ReplyError("UNREACHABLE", refusal) if refusal else self._state.query(command, 0)
+            return ReplyError("UNREACHABLE", refusal) if refusal else self._state.query(command, 0, is_local=True)
         except StorageError as cause:
             self._context.fail(cause)
             return ReplyError("UNREACHABLE", "the node's state cannot be read")

@@ -242,7 +242,7 @@ class Replica(Part):
 
     def query(self, command: Command) -> Reply:
         """Return the reply to a read-only command from the applied state, which may be stale."""
-        reply = self.state.query(command, 0)
+        reply = self.state.query(command, 0, is_local=True)
         assert reply is not NEEDS_LOG, "only the wall clock can be ahead of the log"
         return reply
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeAl
 
 from quorate.common.backend import Change
 from quorate.common.commands import Command
-from quorate.common.limits import CREATED_BYTES_PER_ELEMENT, PARKING_FORMAT, Limits, PageLimits, remedy_for
+from quorate.common.limits import CREATED_BYTES_PER_ELEMENT, ORDERED, PARKING_FORMAT, Limits, PageLimits, remedy_for
 from quorate.common.reply import CommandError, NeedsLog, Reply, ReplyError
 from quorate.datatypes.pages.head import Head
 from quorate.datatypes.pages.page import PageFile, PageStore
@@ -19,6 +19,7 @@ from quorate.datatypes.values import Whole
 from quorate.kernel import FORMAT, LogIndex
 from quorate.store.random_stream import Stream
 from quorate.store.state.eviction_settings import EvictionState
+from quorate.store.state.load_budget import LoadBudget
 from quorate.store.state.log_time import LogTime
 from quorate.store.state.removals import Removals
 from quorate.store.state.scan_cursors import Plans
@@ -48,6 +49,7 @@ class _Slices(Protocol):
     def offer(self, command: Command | None) -> None: ...
     def spend(self, element_count: int, total_count: int) -> None: ...
     def count(self, element_count: int = ...) -> None: ...
+    def shorten(self, element_count: int) -> None: ...
     def paced(self, items: Iterable[T]) -> Iterable[T]: ...
 
 
@@ -180,6 +182,8 @@ class StoreCore(ABC, Generic[S]):
         self.declared_keys: _DeclaredKeys | None = None
         # Set while a transaction or script runs whose changes may have to be undone.
         self.undo: _Undo | None = None
+        # Set while a write runs in one piece, and can be undone in order to park it.
+        self.load_budget: LoadBudget | None = None
         # Called with the format when it may have risen, before any command uses it.
         self.on_format: Callable[[int], None] = lambda _number: None
         # Called when the reply to a query should wait until a command has gone through the log.
@@ -212,6 +216,8 @@ class StoreCore(ABC, Generic[S]):
         self.is_changed = False
         # Cost of the current command / of all commands since the caller last reset it.
         self.command_element_count = self.element_count = 0
+        # What the current query may still load in one piece; None: it has no such limit.
+        self._query_load_count: int | None = None
         # What the current command has passed to `spend_created`.
         self._created_bytes = 0
         # Cost of the commands since the last checkpoint, which a restart repeats.
@@ -300,6 +306,40 @@ class StoreCore(ABC, Generic[S]):
             self._entry_element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
         self._created_bytes = total_bytes
         self.element_count += size_bytes // CREATED_BYTES_PER_ELEMENT
+
+    @property
+    def can_park(self) -> bool:
+        """Whether a write is running in one piece, in a store that parks long ones."""
+        has_parking = self.format >= PARKING_FORMAT and self.limits.long_element_count_max > 0
+        return has_parking and not (self.is_querying or self.slices.is_active)
+
+    def open_load_budget(self) -> None:
+        """Begin to count the keys and pages of a write. The caller must undo it after an exception."""
+        if self.can_park:
+            self.load_budget = LoadBudget(self.limits.load_count_max, self._offer_parking)
+
+    def close_load_budget(self) -> None:
+        """Stop counting. Many commands within their budgets do not share one turn either."""
+        if self.load_budget is not None:
+            self._stop_count -= ORDERED * (self.limits.load_count_max - self.load_budget.left_count)
+            self.load_budget = None
+
+    def _offer_parking(self) -> None:
+        command = self._outermost
+        is_occupied = self.reserved is not None or self.log_time.sweeps
+        if command is not None and command.key is not None and is_occupied:
+            return  # a command with a session cannot wait for its turn, so it would be refused
+        self.slices.offer(command)
+
+    def note_loaded(self, load_count: int) -> None:
+        """Count what was really read from the base. That depends on the cache, so it never stops a write."""
+        if self.slices.is_running:
+            self.slices.shorten(ORDERED * (load_count - 1))  # the slice has counted the use of the key
+        elif self.is_querying and self._query_load_count is not None:
+            self._query_load_count -= load_count
+            if self._query_load_count < 0:
+                self._query_load_count = None
+                self.slices.offer(self._outermost)
 
     def admit(self) -> None:
         """Allow the current command to be expensive. A transaction is admitted once for all its commands.

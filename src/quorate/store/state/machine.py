@@ -50,7 +50,7 @@ from quorate.store.state.page_space import PageSpace
 from quorate.store.state.parts import TIDY_KEY_COUNT, StoreParts
 from quorate.store.state.scan_cursors import KEEP_PLAN, Plans
 from quorate.store.state.sessions import Sessions
-from quorate.store.state.slices import NeedsSlicesError, Slices
+from quorate.store.state.slices import NeedsSlicesError, Slices, can_be_long
 from quorate.store.state.space import Space
 from quorate.store.state.undo import Undo
 
@@ -254,12 +254,13 @@ class KeyValueStore(StoreParts):
             self.sessions.open(key.client)
         return self.sessions.apply_once(key, lambda: self.run(command), self.format)
 
-    def query(self, command: Command, wall_ms: int) -> Reply | NeedsLog:
+    def query(self, command: Command, wall_ms: int, *, is_local: bool = False) -> Reply | NeedsLog:
         """Execute a read-only command on the current state.
 
         Args:
             command: a command with the flag `readonly`; others are refused.
             wall_ms: wall clock of this node, ms since 1970; 0: only log time counts.
+            is_local: whether it must work without a leader. A long read needs one, so its loads are then not limited.
 
         Returns:
             The reply; or NEEDS_LOG if it accesses a key that has expired by the wall clock but not yet by log time.
@@ -281,6 +282,7 @@ class KeyValueStore(StoreParts):
         if command is self.slices.read:
             return self.slices.take_read()
         self.is_querying, self.command_element_count, self._outermost = True, 0, command
+        self._query_load_count = None if is_local or self.format < PARKING_FORMAT else self.limits.load_count_max
         if wall_ms and (horizon_ms := wall_ms + self.log_time.offset_ms) > self.horizon_ms:
             self.horizon_ms = horizon_ms
         try:
@@ -319,8 +321,10 @@ class KeyValueStore(StoreParts):
         try:
             if arg_count > WIDE_ARG_COUNT:
                 self.spend(ARGUMENT * arg_count)
-            if self.reserved is not None and self.undo is None and not self.is_querying:
-                reply = self._run_beside_parked(spec, command)
+            is_wide = arg_count - 1 > 2 * self.limits.load_count_max  # most such commands take pairs
+            may_stop = self.reserved is not None or (is_wide and self._can_be_parked(command))
+            if may_stop and self.undo is None and not self.is_querying:
+                reply = self._run_with_undo(spec, command)
             elif self.eviction.is_on:
                 reply = self.eviction.execute(spec, self.spaces[command.db], args)
             else:
@@ -342,8 +346,11 @@ class KeyValueStore(StoreParts):
             self.eviction.end_command()
         return reply
 
-    def _run_beside_parked(self, spec: StoreCommand, command: Command) -> Reply:
-        """Run a command so that it is undone if it meets a reserved key halfway."""
+    def _can_be_parked(self, command: Command) -> bool:
+        return self.can_park and command is self._outermost and can_be_long(command, self.limits.system_database)
+
+    def _run_with_undo(self, spec: StoreCommand, command: Command) -> Reply:
+        """Run a command so that it is undone if it meets a reserved key halfway, or has to be parked."""
         with Undo(self):
             if self.eviction.is_on:
                 return self.eviction.execute(spec, self.spaces[command.db], command.args)

@@ -96,6 +96,8 @@ class PageSpace(Space):
         """Return a page that the caller does not change."""
         if self.slices.is_running:
             self.slices.count(_PAGE_ELEMENT_COUNT)
+        elif (budget := self.store.load_budget) is not None and name[:_NAME_BYTES] not in budget.paid:
+            budget.pay(name[:_NAME_BYTES], 1)
         entry = self.table.get(name)
         if entry is None or type(entry.value) is not Page:
             if len(name) > _NAME_BYTES and self.has_patches:
@@ -114,8 +116,11 @@ class PageSpace(Space):
 
     def may_contain(self, name: bytes, key: bytes) -> bool:
         """Return False only if a leaf does not have a key. The leaf stays packed."""
+        if (budget := self.store.load_budget) is not None and name not in budget.paid:
+            budget.pay(name, 1)  # here already, because whether `read` follows depends on the cache
         entry = self.table.get(name)
         if entry is None and name not in self.table and (data := self.store.base.get(self.prefix + name)):
+            self.store.note_loaded(1)
             entry = self.table[name] = Entry(PackedLeaf(data), 0, 0)
             self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT
             self.store.cache.note_clean(self.db, name, len(data))
@@ -125,6 +130,8 @@ class PageSpace(Space):
         """Return a page that the caller changes in place."""
         if self.slices.is_running:
             self.slices.count(_PAGE_ELEMENT_COUNT)
+        elif (budget := self.store.load_budget) is not None and name not in budget.paid:
+            budget.pay(name, 1)
         entry, undo = self.table.get(name), self.store.undo
         if entry is None or type(page := entry.value) is not Page:
             page = self.read(name)

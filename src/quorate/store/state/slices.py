@@ -11,9 +11,10 @@ During a pause the state is half changed, and the command holds references into 
 host applies no entry, serves no client, and begins no checkpoint, and the cache evicts nothing. The node itself may
 still query the keys of the cluster and of services, because the commands that maintain them are never long.
 
-The limit for one piece keeps a turn below about 50 ms. The expensive commands of one entry share a budget, and further
-ones get OVERLOADED. Applying yields between commands after 20,000 steps. A node whose timer is late reads its sockets
-before it starts an election; heartbeats from a thread would make a hanging node look healthy.
+The limit for one piece keeps a command on cached values below about 50 ms, and a script below ten times that. Loading
+values has its own limit (`load_budget.py`). The expensive commands of one entry share a budget, and further ones get
+OVERLOADED. Applying yields between commands after 20,000 steps. A node whose timer is late reads its sockets before it
+starts an election; heartbeats from a thread would make a hanging node look healthy.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -196,6 +197,10 @@ class Slices:
         self._left_count -= element_count
         if self._left_count < 0:
             self.pause()
+
+    def shorten(self, element_count: int) -> None:
+        """Like `count`, at a point where the command must not pause."""
+        self._left_count -= element_count
 
     def pause(self) -> None:
         """End the running slice."""

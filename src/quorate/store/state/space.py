@@ -31,6 +31,7 @@ from quorate.datatypes.values import (
 from quorate.store.runs import RUN_COUNT, Runs
 from quorate.store.state.core import StoreCore
 from quorate.store.state.footprint import CHANGED_KEY_BYTES, OVERHEADS, changed_collection_bytes, decoded_bytes
+from quorate.store.state.load_budget import load_count_of
 
 T = TypeVar("T")
 Store: TypeAlias = StoreCore["Space"]
@@ -88,6 +89,8 @@ class Space:
         self.slices = store.slices
         self.db = db
         self.prefix = bytes((db,))
+        # Loads of these keys are not counted. The node, SQL and services must not wait behind long commands.
+        self._exempt_prefix = b"" if db == store.limits.system_database else SERVICE_PREFIX
         self.table: dict[bytes, Entry[Value] | None] = {}
         # Keys changed since the last freeze, in the order of their first change, with their heap; and its total.
         self.dirty: dict[bytes, int] = {}
@@ -131,16 +134,20 @@ class Space:
 
         Raises:
             NeedsLogError: in a query, if the key has expired only by the wall clock.
+            NeedsSlicesError: in a query or an undo block; see `load_budget.py`.
 
         Complexity: O(1), plus a read of the base if the key is not in memory.
         """
         if self.slices.is_running:
             self.slices.count()
         entry = self.table.get(key)
+        if entry is None and key not in self.table:
+            entry = self._load(key)
+        budget = self.store.load_budget
+        if budget is not None and key not in budget.paid and not key.startswith(self._exempt_prefix):
+            budget.pay(key, load_count_of(entry))
         if entry is None:
-            entry = None if key in self.table else self._load(key)
-            if entry is None:
-                return None
+            return None
         if entry.expires_ms and entry.expires_ms <= self.store.horizon_ms:
             self._handle_expired(key, entry)
             return None
@@ -202,9 +209,13 @@ class Space:
         if self.frozen is not None and key in self.frozen:
             self.encode_frozen(key)
         undo = self.store.undo
-        if undo is not None and isinstance(value, Stream | Head) and id(value) not in undo.streams:
-            undo.streams.add(id(value))
-            undo.steps.append(value.restorer())
+        if undo is not None and isinstance(value, (Stream, Head)):
+            budget = self.store.load_budget
+            if budget is not None and value.is_paged and not key.startswith(self._exempt_prefix):
+                budget.pay(key, 1)  # changing a tree takes as long as a load, even if its pages are cached
+            if id(value) not in undo.streams:
+                undo.streams.add(id(value))
+                undo.steps.append(value.restorer())
         return value
 
     def on_undo(self, step: Callable[..., object], *args: object) -> None:
@@ -510,9 +521,11 @@ class Space:
         if (self.flushed or self.flushing) and self.hidden.covers(key):
             return None
         data = self.store.base.get(self.prefix + key)
-        if data is None:
+        entry = None if data is None else decode_entry(data)
+        if (self.store.is_querying or self.slices.is_running) and not key.startswith(self._exempt_prefix):
+            self.store.note_loaded(load_count_of(entry))
+        if data is None or entry is None:
             return None
-        entry = decode_entry(data)
         if type(entry.value) is not bytes and isinstance(entry.value, Head):
             entry.value.bind(self.store.pages.for_heads)
         self.store.element_count += len(data) // LOADED_BYTES_PER_ELEMENT

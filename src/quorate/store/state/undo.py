@@ -41,6 +41,8 @@ class Undo:
         store = self._store
         if store.draft is not None:
             return self
+        if store.undo is None:
+            store.open_load_budget()
         store.undo, store.renewals = self, {}
         store.on_change, store.on_publish = self._delayed(store.on_change), self._delayed(store.on_publish)
         return self
@@ -51,6 +53,8 @@ class Undo:
             store.draft.is_undone |= kind is not None
             return
         store.undo, store.on_change, store.on_publish, store.renewals = self._outer
+        if store.undo is None:
+            store.close_load_budget()
         if kind is not None:
             for step in store.slices.paced(reversed(self.steps)):
                 step()
