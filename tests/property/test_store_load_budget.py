@@ -10,7 +10,7 @@ from quorate.common.limits import PageLimits
 from quorate.kernel import LogIndex, RequestKey
 from quorate.store import NEEDS_LOG, Command, KeyValueStore, transaction
 from quorate.store.parking import records
-from tests.property.test_store_parking import READS, SYSTEM, Replicas, drawer, script, words
+from tests.property.test_store_parking import PAGES, READS, SYSTEM, Replicas, drawer, script, words
 from tests.property.test_store_undo import SHAPES
 from tests.searches import sized
 
@@ -78,6 +78,15 @@ def test_pages_count_like_keys(command):
     assert len(loaded) <= LOAD_COUNT
     replicas.commit()
     replicas.require_equal_rows()
+
+
+def test_a_page_counts_although_a_search_for_an_absent_member_does_not_decode_it():
+    """Only a replica that has not cached the page takes that shortcut."""
+    replicas, loaded = filled("ZADD z 1 {}", pages=PAGES)
+    assert replicas.first.query(words(f"ZMSCORE z {ALL}"), 0, is_local=True) == [1] * 100
+    (reply,) = replicas.apply(script("for i = 0, 99 do redis.call('zscore', 'z', 'k' .. i .. '-') end"))
+    assert reply.reason is Reason.RUNNING
+    assert len(loaded) <= LOAD_COUNT
 
 
 def test_a_deletion_of_a_few_large_values_is_parked():
