@@ -48,6 +48,12 @@ class Player(LocalSession):
 class Port(Quorate):
     request_for = staticmethod(extended)
 
+    def begin(self, scenario):
+        """A migration is no repetition of an earlier scenario's, which would lock the database after a deadlock."""
+        for coordinator in self.bed.coordinators().values():
+            coordinator._failed_statement = None
+        super().begin(scenario)
+
     def outcome_of(self, player, text):
         """An error undoes only its statement, by the savepoint that PostgreSQL gets too."""
         if not player.is_open or text.startswith(("SAVEPOINT", "ROLLBACK", "RELEASE", "COMMIT")):
