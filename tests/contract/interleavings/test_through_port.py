@@ -49,7 +49,7 @@ class Port(Quorate):
     request_for = staticmethod(extended)
 
     def begin(self, scenario):
-        """A migration is no repetition of an earlier scenario's, which would lock the database after a deadlock."""
+        """Forget earlier deadlocks, after which a migration with the same text would lock the database."""
         for coordinator in self.bed.coordinators().values():
             coordinator._failed_statement = None
         super().begin(scenario)
