@@ -67,6 +67,14 @@ def _unlink(keys: list[bytes]) -> list[Request]:
     return [[b"UNLINK", *keys]]
 
 
+def _mset(keys: list[bytes]) -> list[Request]:
+    return [[b"MSET", *(word for key in keys for word in (key, b"1"))]]
+
+
+def _sort(_keys: list[bytes]) -> list[Request]:
+    return [[b"SORT", b"ids", b"BY", b"*->status", b"ALPHA", b"STORE", b"sorted"]]
+
+
 class Case(NamedTuple):
     """The functions return the requests that create some keys, and those to measure."""
 
@@ -87,6 +95,8 @@ CASES = {
     "multi": Case(30_000, _jobs, _multi),
     "unlink": Case(60_000, _jobs, _unlink),
     "unlink-sorted-sets": Case(4_000, _sorted_sets, _unlink),
+    "mset-sorted-sets": Case(4_000, _sorted_sets, _mset),
+    "sort": Case(15_000, _jobs, _sort),
 }
 
 

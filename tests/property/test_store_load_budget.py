@@ -17,6 +17,7 @@ from tests.searches import sized
 LOAD_COUNT = 20
 KEYS = [f"k{number}" for number in range(100)]
 ALL = " ".join(KEYS)
+SOME = " ".join(KEYS[:30])
 # A command that creates a key, and how many such keys exceed the budget.
 VALUES = {
     "absent": ("DEL {}", 21),
@@ -93,6 +94,39 @@ def test_a_deletion_of_a_few_large_values_is_parked():
     replicas, loaded = filled(VALUES["long string"][0])
     replicas.park(words("DEL " + " ".join(KEYS[:17] * 2)))
     assert (len(loaded), replicas.commit()) == (5, 17)
+
+
+@pytest.mark.parametrize(
+    ("line", "write"),
+    [
+        (VALUES["long string"][0], "MSET " + " ".join(f"{key} 1" for key in KEYS[:17])),
+        (VALUES["long string"][0], "BITOP OR target k1 k2 k3 k4 k5 k6"),
+        ("PFADD {0} {0}", f"PFMERGE target {SOME}"),
+        ("SADD {0} {0}", f"SUNIONSTORE target {SOME}"),
+        ("SADD {} x", f"SINTERSTORE target {SOME}"),
+        ("ZADD {0} 1 {0}", f"ZUNIONSTORE target 30 {SOME}"),
+        ("RPUSH ids {}", "SORT ids BY weight:* STORE target"),
+        ("RPUSH ids {}", "SORT ids ALPHA GET name:* STORE target"),
+    ],
+    ids=lambda text: text[:14],
+)
+def test_a_write_with_few_arguments_is_parked_while_it_reads_its_sources(line, write):
+    replicas, loaded = filled(line)
+    serial, _ = filled(line, load_count_max=10**6)
+    replicas.park(words(write))
+    assert len(set(loaded)) <= LOAD_COUNT + 1
+    assert [replicas.commit()] == serial.apply(words(write))
+    for key in ("target", "k1"):
+        assert replicas.first.query(words(f"DUMP {key}"), 0) == serial.first.query(words(f"DUMP {key}"), 0)
+    replicas.require_equal_rows()
+
+
+@pytest.mark.parametrize("name", ["MSET", "MSETNX"])
+def test_each_new_key_is_searched_once(name):
+    replicas, loaded = filled("DEL {}", load_count_max=4_000)
+    replicas.apply(Command(0, [name.encode(), *WRITES["MSET"].args[1:]]))
+    assert len(loaded) == replicas.stores[-1].key_count == 100
+    replicas.require_equal_rows()
 
 
 def test_each_change_of_a_paged_collection_counts():

@@ -10,6 +10,7 @@ from quorate.common.reply import CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, check_key, check_size
 from quorate.store.state.space import Space
+from quorate.store.state.undo import limited_loads
 
 command = family("bitmap", Where.ORDERED)
 
@@ -118,7 +119,8 @@ def _bitop(space: Space, args: list[bytes]) -> Reply:
         raise syntax_error()
     if word == b"NOT" and len(args) != 4:
         raise CommandError("ERR", "BITOP NOT must be called with a single source key.")
-    values = [space.value(key, bytes) for key in args[3:]]
+    with limited_loads(space.store):
+        values = [space.value(key, bytes) for key in args[3:]]
     width = max(len(value) for value in values)
     space.store.spend(8 * width * len(values) // BYTES_PER_ELEMENT)
     check_key(space, args[2])

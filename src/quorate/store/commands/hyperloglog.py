@@ -16,6 +16,7 @@ from quorate.store.commands.arguments import ALL, ONE
 from quorate.store.rdb import BadFormat, hyperloglog
 from quorate.store.state.machine import UPGRADED
 from quorate.store.state.space import Space
+from quorate.store.state.undo import limited_loads
 
 command = family("hyperloglog", Where.ORDERED)
 
@@ -99,7 +100,8 @@ def _pfcount(space: Space, args: list[bytes]) -> Reply:
 
 @command("PFMERGE destination [source …]", -2, "write denyoom", ALL)
 def _pfmerge(space: Space, args: list[bytes]) -> Reply:
-    is_redis = _has_redis_format(space, args[1:])
-    union = _union(space, args[1:], is_redis=is_redis)
+    with limited_loads(space.store):
+        is_redis = _has_redis_format(space, args[1:])
+        union = _union(space, args[1:], is_redis=is_redis)
     space.put(args[1], hyperloglog.encode(union.registers) if is_redis else union.to_bytes(), None)
     return OK

@@ -17,23 +17,20 @@ from quorate.store.commands.encodings import encoding_of
 from quorate.store.state.eviction_ledger import counted_bytes
 from quorate.store.state.ordered_keys import keys_in_order, random_key
 from quorate.store.state.space import Space
-from quorate.store.state.undo import Undo
+from quorate.store.state.undo import load_before_replacing
 
 command = family("keyspace", Where.ORDERED)
 
 # Number of keys between two checks of the cost limit.
 _STRIDE = 1_000
-_FEW_KEY_COUNT = 16
 
 
 @command("DEL key …", -2, "write", ALL, works_in=Where.ANYWHERE)
 @command("UNLINK key …", -2, "write fast", ALL, works_in=Where.ANYWHERE)
 def _del(space: Space, args: list[bytes]) -> Reply:
     keys = args[1:]
-    if len(keys) > _FEW_KEY_COUNT and space.store.undo is None and space.store.can_park:
-        # The values may be large, and the block limits their loads. The removals then need no undo log.
-        with Undo(space.store):
-            keys = [key for key in keys if space.find(key) is not None]
+    if absent := load_before_replacing(space, keys):
+        keys = [key for key in keys if key not in absent]
     return sum(map(space.delete, keys))
 
 

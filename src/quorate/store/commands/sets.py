@@ -27,6 +27,7 @@ from quorate.store.commands.arguments import (
     store_collection,
 )
 from quorate.store.state.space import Space
+from quorate.store.state.undo import limited_loads
 
 command = family("set", Where.ORDERED)
 
@@ -197,7 +198,8 @@ def _combine(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
 @command("SUNIONSTORE destination key …", -3, "write denyoom", ALL, combine=_union)
 @command("SDIFFSTORE destination key …", -3, "write denyoom", ALL, combine=_difference)
 def _combine_and_store(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
-    members = combine(space, _operands(space, args[2:]))
+    with limited_loads(space.store):
+        members = combine(space, _operands(space, args[2:]))
     return store_collection(space, args[1], Set, members, LOOKED_UP * len(members))
 
 

@@ -14,6 +14,7 @@ from quorate.datatypes.values import Hash, List, Set, SortedSet, value_bytes
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, store_collection
 from quorate.store.state.space import Space, WrongTypeError
+from quorate.store.state.undo import limited_loads
 
 command = family("list set sortedset dangerous", Where.ORDERED)
 
@@ -164,13 +165,14 @@ _USAGE: Final = "key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | 
 @command(f"SORT_RO {_USAGE}", -2, "readonly movablekeys", ONE, takes_store=False)
 def _sort(space: Space, args: list[bytes], *, takes_store: bool) -> Reply:
     options = _parse(args, takes_store=takes_store)
-    chosen = _chosen(space, options, args[1])
-    space.store.spend(ORDERED * len(chosen) * len(options.patterns))
-    found: list[bytes | None] = [
-        _look_up(space, pattern, element)
-        for element in space.slices.paced(chosen)
-        for pattern in options.patterns or [b"#"]
-    ]
+    with limited_loads(space.store):
+        chosen = _chosen(space, options, args[1])
+        space.store.spend(ORDERED * len(chosen) * len(options.patterns))
+        found: list[bytes | None] = [
+            _look_up(space, pattern, element)
+            for element in space.slices.paced(chosen)
+            for pattern in options.patterns or [b"#"]
+        ]
     if options.target is None:
         return list(found)
     return store_collection(space, options.target, List, [element or b"" for element in found])

@@ -14,6 +14,7 @@ from quorate.datatypes.values import Set, SortedSet
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ONE, limit_of, store_collection
 from quorate.store.state.space import Space, WrongTypeError
+from quorate.store.state.undo import limited_loads
 
 command = family("sortedset", Where.ORDERED)
 
@@ -163,7 +164,8 @@ def _combine(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
 @command(f"ZINTERSTORE destination {_KEYS}", -4, "write denyoom movablekeys", ONE, count_at=2, combine=_intersection)
 @command("ZDIFFSTORE destination numkeys key …", -4, "write denyoom movablekeys", ONE, count_at=2, combine=_difference)
 def _combine_and_store(space: Space, args: list[bytes], *, combine: Combine) -> Reply:
-    result = combine(space, _parse(space, args, is_difference=combine is _difference, is_store=True))
+    with limited_loads(space.store):
+        result = combine(space, _parse(space, args, is_difference=combine is _difference, is_store=True))
     pairs = [(score, member) for member, score in result.items()]
     return store_collection(space, args[1], SortedSet, pairs, 2 * LOOKED_UP * len(pairs))
 

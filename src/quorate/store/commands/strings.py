@@ -8,6 +8,7 @@ from quorate.common.reply import OK, CommandError, Reply
 from quorate.store.command import Where, family
 from quorate.store.commands.arguments import ALL, ONE, PAIRS, check_key, check_size, due_ms
 from quorate.store.state.space import Space, WrongTypeError
+from quorate.store.state.undo import load_before_replacing
 
 command = family("string", Where.ORDERED)
 
@@ -146,9 +147,12 @@ def _mset(space: Space, args: list[bytes], *, must_be_new: bool = False) -> Repl
         raise arity_error(args)
     for key, value in zip(args[1::2], args[2::2], strict=True):
         check_put(space, key, value)
-    if must_be_new and any(space.find(key) is not None for key in args[1::2]):
+    absent = load_before_replacing(space, args[1::2])
+    if must_be_new and any(key not in absent and space.find(key) is not None for key in args[1::2]):
         return 0
     for key, value in zip(args[1::2], args[2::2], strict=True):
+        if key in absent:
+            space.note_absent(key)
         space.put(key, value)
     return 1 if must_be_new else OK
 

@@ -10,10 +10,13 @@ undoes the transaction around it, so the draft is discarded as a whole.
 """
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Self
+from typing import Final, Self
 
-from quorate.store.state.space import Store
+from quorate.store.state.space import Space, Store
+
+_FEW_KEY_COUNT: Final = 16
 
 
 class Undo:
@@ -64,3 +67,19 @@ class Undo:
         store.renewals.update(renewals)
         for report in store.slices.paced(self._reports):
             report()
+
+
+def limited_loads(store: Store) -> AbstractContextManager[object]:
+    """Return a block for what a single write reads before its first change. See `load_budget.py`.
+
+    Its changes then need no undo log, which would double their time.
+    """
+    return Undo(store) if store.undo is None and store.can_park else nullcontext()
+
+
+def load_before_replacing(space: Space, keys: list[bytes]) -> set[bytes]:
+    """Load the old values of many keys with `limited_loads`. Return those that it has found to be absent."""
+    if len(keys) <= _FEW_KEY_COUNT or space.store.undo is not None or not space.store.can_park:
+        return set()
+    with limited_loads(space.store):
+        return {key for key in keys if space.find(key) is None}
