@@ -1,5 +1,7 @@
 """Transactions beside an open migration have the results and waits that they have on PostgreSQL."""
 
+import itertools
+
 import pytest
 
 from quorate.sql.concurrent.transaction import RowTransaction
@@ -7,7 +9,8 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.write_scopes import ScopedWrite
 from quorate.sql.port.protocol import Conversation
 from quorate.sql.typed.sequences import key_of_sequence
-from tests.contract.interleavings.migrations import MigrationComparison, generate
+from tests.contract.interleavings.migrations import Migration, MigrationComparison, generate
+from tests.contract.interleavings.scenarios import READ_COMMITTED, play, written
 from tests.contract.interleavings.test_through_port import Port, play_all
 from tests.contract.port.wire import bind, describe, execute, parse
 from tests.searches import search
@@ -36,6 +39,18 @@ def test_random_migrations_differ_only_as_documented(postgres, monkeypatch, firs
     if first % 60 == 0:
         lower_limits(monkeypatch)
     assert kinds_of(range(first, first + 30), postgres).count([]) >= 22
+
+
+def test_no_new_writer_passes_a_lock_that_waits_for_the_inserter_of_a_child(postgres):
+    """The writers of a table and those of its children have different keys, which are one lock in PostgreSQL."""
+    writes = ["UPDATE shops SET v = 0 WHERE id = {}", "INSERT INTO visits (shop) VALUES ({})"]
+    locks = ["LOCK shops IN EXCLUSIVE MODE", "ALTER TABLE shops ADD c int"]
+    scenarios = []
+    for lock, second, late in itertools.product(locks, writes, writes):
+        steps = [f"A {writes[1].format(1)}", f"B {lock}", f"A {second.format(1)}", f"C {late.format(2)}"]
+        scenarios.append(Migration(*written(READ_COMMITTED, "shops visits", *steps)))
+    for scenario, moves in zip(scenarios, play_all(scenarios, UnpreparedPort), strict=True):
+        assert moves == play(scenario, postgres), scenario.steps
 
 
 # Each with a seed that finds it.

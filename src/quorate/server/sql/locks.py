@@ -8,7 +8,8 @@ of cycles fail none. Both arise while a migration waits for the writers of a tab
 
 - A writer waits only because it is queued behind the migration. It goes first (a "soft" deadlock in PostgreSQL).
 - The migration has got one key of the table and waits for another, whose holder now needs the first. In PostgreSQL they
-  are one lock. The migration gives that key back, and takes it again at the end of its request.
+  are one lock. The migration gives that key back, and takes it again at the end of its request. It stays first in
+  line for that key, so only the writers that it waits for can pass.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -61,6 +62,8 @@ class LockTable(Generic[L]):
         self.holders: dict[str, dict[L, int]] = {}
         self.queues: dict[str, dict[L, int]] = {}
         self.packed: dict[L, PackedLocks] = {}
+        # The keys that requests in progress have given back, with the modes that they still want.
+        self._revoked: dict[L, messages.Keys] = {}
         self._on_granted = on_granted
 
     def blockers(self, locker: L, key: str, mode: int) -> Iterator[L]:
@@ -73,12 +76,16 @@ class LockTable(Generic[L]):
         for other, packed in self.packed.items():
             if other is not locker and (held := packed.mode_of(key)) and excludes(held, mode):
                 yield other
-        if key in self.queues and "\0" not in key and key not in locker.held:
-            for other, wanted in self.queues[key].items():
-                if other is locker:
-                    break
-                if excludes(wanted, mode):
-                    yield other
+        if "\0" in key or key in locker.held or key in self._revoked.get(locker, ()):
+            return
+        for other, keys in self._revoked.items():
+            if key in keys and excludes(keys[key], mode):
+                yield other
+        for other, wanted in self.queues.get(key, {}).items():
+            if other is locker:
+                break
+            if excludes(wanted, mode):
+                yield other
 
     def is_blocked(self, locker: L, key: str, mode: int) -> bool:
         """Return whether a request would wait."""
@@ -86,7 +93,7 @@ class LockTable(Generic[L]):
             return True
         if self.awaits_reclaims and key == RECLAIMS:
             return True
-        if key in self.holders or key in self.queues:
+        if key in self.holders or key in self.queues or self._revoked:
             return any(self.blockers(locker, key, mode))
         for other, packed in self.packed.items():
             if other is not locker and (held := packed.mode_of(key)) and excludes(held, mode):
@@ -170,16 +177,19 @@ class LockTable(Generic[L]):
                 self._on_granted(waiter)
                 return True
             if rival in cycle and rival.revocable.get(key, holders[rival]) < holders[rival]:
+                self._revoked.setdefault(rival, {})[key] = holders[rival]
                 self.release(rival, {key: rival.revocable[key]})
                 return True
         return False
 
     def stop_waiting(self, locker: L) -> None:
         """Withdraw the request that a transaction waits for, if any."""
+        keys = list(self._revoked.pop(locker, ()))
         if locker.awaited is not None:
-            key = locker.awaited[0]
-            self._dequeue(locker, key)
-            self._wake(key)
+            keys.append(locker.awaited[0])
+            self._dequeue(locker, keys[-1])
+        if keys:
+            self._wake(*keys)
 
     def _dequeue(self, locker: L, key: str) -> None:
         locker.awaited = None
@@ -216,6 +226,11 @@ class LockTable(Generic[L]):
         for locker in chosen:
             locker.is_admitted = False
 
+    def admit_beside(self, locker: L, parent: L) -> None:
+        """Grant DATABASE at once if a parent shares it. Whoever wants it alone has to wait for that parent anyway."""
+        if parent.held.get(messages.DATABASE) == messages.SHARE:
+            locker.held[messages.DATABASE] = self.holders[messages.DATABASE][locker] = messages.SHARE
+
     def end_reclaims(self) -> None:
         """Continue the requests for further locks."""
         self.awaits_reclaims = False
@@ -248,6 +263,7 @@ class LockTable(Generic[L]):
                 if held := packed.mode_of(key):
                     rivals = [mode for locker, mode in holders.items() if locker is not other]
                     assert not any(excludes(held, mode) for mode in rivals), "a packed lock excludes as any other"
+        assert all(locker.held for locker in self._revoked), "an ended transaction is in no line"
         for packed in self.packed.values():
             packed.check_invariants()
         for key, queue in self.queues.items():
