@@ -278,6 +278,13 @@ class Termination(msgspec.Struct, array_like=True, tag=11, gc=False):
     id: _Text
 
 
+class IdQuestion(msgspec.Struct, array_like=True, tag=13, gc=False):
+    """Asks for `LockAnswer.next_ids` of all tables. It needs no lock, so the holder of the turn can send it."""
+
+    # The tag of the current version.
+    version: bytes
+
+
 class ReadQuestion(msgspec.Struct, array_like=True, tag=12, gc=False):
     """Asks which transaction keeps readers from a table. The answer is its id, UNSETTLED, or empty."""
 
@@ -322,8 +329,9 @@ class Activity(msgspec.Struct, gc=False):
     slowest: list[SlowStatement]
 
 
-Request: TypeAlias = LockRequest | End | Heartbeat | Inquiry | Termination | ReadQuestion
+Request: TypeAlias = LockRequest | End | Heartbeat | Inquiry | Termination | ReadQuestion | IdQuestion
 encode: Final = msgspec.msgpack.encode
 REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 LOCK_ANSWERS: Final = msgspec.msgpack.Decoder(LockAnswer)
+ID_ANSWERS: Final = msgspec.msgpack.Decoder(dict[str, int])
 HEARTBEAT_ANSWERS: Final = msgspec.msgpack.Decoder(HeartbeatAnswer)

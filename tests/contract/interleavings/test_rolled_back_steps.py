@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from quorate.sql.concurrent import branches, kept_steps
+from quorate.sql.concurrent import branches, kept_steps, transaction
 from quorate.sql.concurrent.own_sequences import OwnSequences
 from tests.contract.interleavings.scenarios import LEVELS, READ_COMMITTED, Scenario, play, shown, written
 from tests.contract.interleavings.test_migrations import UnpreparedPort
@@ -40,6 +40,7 @@ DEFINITIONS = [
     "ALTER SEQUENCE {s} RENAME TO {other_s}",
     "DROP SEQUENCE {s}; CREATE SEQUENCE {s}",
 ]
+LOCK_DATABASE = "CREATE OR REPLACE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS 'SELECT 1'"
 
 
 class Steps(Scenario):
@@ -79,6 +80,8 @@ def generate(seed):
                 names = names | {kind: names[f"other_{kind}"], f"other_{kind}": names[kind]}
     end, names = rng.choice([("COMMIT", names), ("ROLLBACK", first)])
     level = rng.choice([READ_COMMITTED, *LEVELS])
+    if seed % 2:  # before the first definition it takes the turn, and afterwards it stays on its branch
+        texts.insert(rng.randrange(10), LOCK_DATABASE)
     return Steps(f"seed {seed}, {level}", level, [names["t"], names["s"]], [(0, text) for text in (*texts, end)])
 
 
@@ -103,6 +106,7 @@ def example(*steps):
 ALTER = "A ALTER TABLE tickets ADD c int"
 RENAMED = ["A ALTER TABLE tickets RENAME TO passes", f"A {INSERT.format(t='passes')}", "A ROLLBACK"]
 OWN = "A ALTER SEQUENCE codes OWNED BY marks.v"
+ALONE = f"A {LOCK_DATABASE}"
 # Each with the function without which it fails.
 EXAMPLES = [
     (kept_steps, "keep_at_end", [ALTER, f"A {INSERT}", f"B {INSERT}", "A ROLLBACK"]),
@@ -110,6 +114,10 @@ EXAMPLES = [
     (kept_steps, "restore_own", [ALTER, "A SAVEPOINT s", f"A {INSERT}", "A ROLLBACK TO s"]),
     (kept_steps, "keep_after_error", [OWN, f"A {STEPS[-1]}"]),
     (branches, "take_over_ids", [f"B {INSERT}", "B ROLLBACK", ALTER]),
+    (branches, "take_over_all_ids", [f"B {INSERT}", "B ROLLBACK", OWN, ALONE]),
+    (transaction, "take_over_all_ids", [f"B {INSERT}", "B ROLLBACK", ALONE, f"A {INSERT}"]),
+    (kept_steps, "commit_all", [ALONE, f"A {INSERT}", f"A {NEXT}", "A ROLLBACK"]),
+    (kept_steps, "commit_all", ["A SAVEPOINT s", OWN, ALONE, f"A {INSERT}", f"A {NEXT}", "A ROLLBACK TO s"]),
     (OwnSequences, "note_rename", RENAMED),
     (OwnSequences, "note_end", ["A ALTER SEQUENCE codes RESTART 9", f"A {NEXT}", "A ROLLBACK"]),
 ]

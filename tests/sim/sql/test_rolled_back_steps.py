@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 SCHEMA = "CREATE SEQUENCE codes; CREATE TABLE tickets (id serial PRIMARY KEY, code int DEFAULT nextval('codes'))"
 INSERT = "INSERT INTO tickets DEFAULT VALUES RETURNING id, code"
 DEFINITIONS = ["ALTER TABLE tickets ALTER code SET NOT NULL", "ALTER SEQUENCE codes OWNED BY NONE"]
+LOCK_DATABASE = "CREATE OR REPLACE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS 'SELECT 1'"
 
 
 def simulate(seed, work):
@@ -47,11 +48,12 @@ def simulate(seed, work):
 async def run_transaction(run, rng, given):
     """Return the rows that it has committed."""
     texts = rng.choices([INSERT, INSERT, *DEFINITIONS, "SAVEPOINT s", "ROLLBACK TO s"], k=6)
+    if rng.random() < 0.2:
+        texts.insert(rng.randrange(6), LOCK_DATABASE)
     end = rng.choice(["COMMIT", "ROLLBACK"])
     rows = []
-    # A migration that is repeated after a deadlock would lock the database, so each has another text.
     for text in ("BEGIN", "SAVEPOINT s", *texts, end):
-        outcome = await run("".join(rng.choice([one, one.lower()]) for one in text))
+        outcome = await run(text)
         if isinstance(outcome, str):
             assert outcome in ("40001", "40P01"), text
             assert await run("ROLLBACK") is None
@@ -89,21 +91,26 @@ def test_only_an_election_brings_back_a_value_and_never_a_committed_one(seed, ha
         assert sorted(values) == sorted(set(values))
 
 
-def test_an_idle_database_does_not_give_an_id_again():
+@pytest.mark.parametrize("last", ["SELECT 1", "CREATE TABLE notes (n int)", LOCK_DATABASE, "VACUUM"])
+def test_an_idle_database_does_not_give_an_id_again(last):
     async def work(_bed, sessions):
         await sessions[0](f"BEGIN; {INSERT}; ROLLBACK")
+        assert not isinstance(await sessions[0](last), str)
         await asyncio.sleep(90)
         return await sessions[1](INSERT)
 
     assert simulate(1, work) == [(2, 2)]
 
 
+@pytest.mark.parametrize("earlier", ["SELECT 1", "INSERT INTO notes VALUES (1)"])
 @pytest.mark.parametrize("first", [INSERT, DEFINITIONS[0]])
-def test_steps_do_not_queue_behind_a_client_that_waits_for_their_transaction(first):
+def test_steps_do_not_queue_behind_a_client_that_waits_for_their_transaction(first, earlier):
     async def work(_bed, sessions):
         one, other, _ = sessions
+        await one("CREATE TABLE notes (n int)")
         await one(f"BEGIN; {first}")
-        alone = asyncio.create_task(other("CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS 'SELECT 1'"))
+        await other(f"BEGIN; {earlier}")
+        alone = asyncio.create_task(other(LOCK_DATABASE))
         await asyncio.sleep(5)
         assert not alone.done()
         async with asyncio.timeout(2):

@@ -51,7 +51,7 @@ class Coordinator:
         self.waits = Waits(site, self.transactions, self.locks)
         self.turn = SharedTurn(site, self.locks, self.close)
         self._heads = Heads(site)
-        self._heads.recent.inherited = inherited
+        self._heads.recent.inherited = inherited or {}
         self._batches = Batches(site, self._heads, self.turn, self._on_outcome, self.close)
         # The statements that began the latest branch, and the latest one that has lost a deadlock.
         self._branch_statement = ""
@@ -84,6 +84,8 @@ class Coordinator:
             reply(self._terminate(request.id, None if right == b"admin" else user))
         elif isinstance(request, messages.ReadQuestion):
             reply(self._excluder_of_readers(request.table))
+        elif isinstance(request, messages.IdQuestion):
+            reply(messages.encode(self.given_ids.get(request.version, {})))
         elif right == b"read":
             reply(ReplyError("NOPERM", "locks are requested with QUORATE.SQL"))
         elif not _is_within_limits(request) or len(attached) > messages.ROWS_BYTES_MAX:
@@ -228,10 +230,9 @@ class Coordinator:
         request = one.request
         assert request is not None, "only a request waits"
         if one.needed is None:
+            if request.parent and self.turn.is_held and (parent := self.transactions.get((one.user, request.parent))):
+                self.locks.admit_beside(one, parent)
             if not self._maybe_take(one, messages.DATABASE, messages.SHARE):
-                parent = self.transactions.get((one.user, request.parent))
-                if parent is not None and parent.held and self.turn.is_held:
-                    self.locks.admit(lambda other: other is one)
                 return
             # One that has its own locks again must not take those of a slower one.
             is_new = request.held_at is None and request.written is None and (request.keys or request.wanted_ids)
@@ -395,8 +396,7 @@ class Coordinator:
     @property
     def given_ids(self) -> GivenIds:
         """What the next coordinator of the database on this node inherits."""
-        recent = self._heads.recent
-        return recent.inherited or GivenIds(recent.head.tag, recent.next_ids)
+        return self._heads.recent.given_ids()
 
     def look(self) -> None:
         """End the transactions of silent clients, and keep the turn. It is called every 200 ms."""

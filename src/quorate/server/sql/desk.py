@@ -133,7 +133,7 @@ class Desk:
     def _remove(self, coordinator: "Coordinator") -> None:
         coordinator.close()
         del self.coordinators[coordinator.site.turn]
-        if coordinator.given_ids.next_ids:
+        if any(coordinator.given_ids.values()):
             self._given_ids[coordinator.site.turn] = coordinator.given_ids
         if len(self._given_ids) > _IDLE_DATABASE_COUNT_MAX:
             del self._given_ids[next(iter(self._given_ids))]

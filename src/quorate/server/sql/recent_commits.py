@@ -5,9 +5,9 @@ turn, or comes from a restore. Nothing is known about what it has changed, so th
 """
 
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, TypeAlias
 
-from quorate.sqlcore import Head, messages
+from quorate.sqlcore import TAG_BYTES, Head, messages
 
 KEY_COUNT_MAX: Final = 50_000
 """Of each half of the history. Greater: old snapshots stay usable for longer, at about 150 bytes per key."""
@@ -21,11 +21,8 @@ class _Half:
     uses: dict[str, list[int]] = field(default_factory=dict)
 
 
-class GivenIds(NamedTuple):
-    """The next ids while a version is current. They are also above those of inserts that were rolled back."""
-
-    tag: bytes
-    next_ids: dict[str, int]
+GivenIds: TypeAlias = dict[bytes, dict[str, int]]
+"""The tag of a version → the next ids if it is current. They are also above those of inserts that were rolled back."""
 
 
 class RecentCommits:
@@ -35,7 +32,7 @@ class RecentCommits:
         self.head = Head()
         self.next_ids: dict[str, int] = {}
         # Those of an earlier coordinator, until the first head is seen.
-        self.inherited: GivenIds | None = None
+        self.inherited: GivenIds = {}
         # The sequence of the last head that was not announced, except for the first one that was seen.
         self.foreign_sequence = 0
         # How often the history has begun again.
@@ -55,14 +52,8 @@ class RecentCommits:
         if head.tag != tag or head.sequence != self.head.sequence + 1:
             self.foreign_sequence = head.sequence if self._young.versions else 0
             self.restart_count += 1
-            if head.tag + messages.UNLISTED == tag and messages.DATABASE not in transactions[0].keys:
-                for table in transactions[0].keys:
-                    self.next_ids.pop(table, None)
-            elif self.inherited is not None and self.inherited.tag == head.tag:
-                self.next_ids = dict(self.inherited.next_ids)
-            else:
-                self.next_ids = {}
-            self.inherited = None
+            self.next_ids = self.given_ids().get(head.tag, {})
+            self.inherited = {}
             self._young, self._old, transactions = _Half(), _Half(), []
         elif len(self._young.uses) + len(self._young.versions) > KEY_COUNT_MAX:
             self._young, self._old = _Half(), self._young
@@ -73,6 +64,18 @@ class RecentCommits:
                 self._young.uses.setdefault(key, [0, 0, 0])[mode - messages.SHARE] = head.sequence
             for table, last_id in written.last_ids.items():
                 self.next_ids[table] = max(self.next_ids.get(table, 1), last_id + 1)
+
+    def given_ids(self) -> GivenIds:
+        """Return those for the last head that it has seen, and for an announced one."""
+        given = {self.head.tag: self.next_ids} | self.inherited
+        tag, transactions = self._announced
+        if tag[TAG_BYTES:] == messages.UNLISTED:  # a branch names the tables whose ids it has stored or restarted
+            tables = transactions[0].keys
+            if messages.DATABASE not in tables:
+                given[tag[:TAG_BYTES]] = {table: one for table, one in self.next_ids.items() if table not in tables}
+        elif tag:
+            given[tag] = self.next_ids
+        return given
 
     def sequence_of(self, tag: bytes) -> int | None:
         """Return the place of a version, if all commits after it are known."""

@@ -28,7 +28,7 @@ import apsw
 
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError
-from quorate.sql.concurrent.branch_ids import take_over_ids
+from quorate.sql.concurrent.branch_ids import take_over_all_ids, take_over_ids
 from quorate.sql.concurrent.branch_rows import BranchRows
 from quorate.sql.concurrent.following import MissingLogError, commits_between, keys_of_longer_logs
 from quorate.sql.concurrent.holder import LockHolder
@@ -271,8 +271,23 @@ class Branch:
         if missing := {key: mode for key, mode in keys.items() if self._locks.held.get(key) != mode}:
             self._locks.ask_or_release(messages.LockRequest(keys=missing))
         self._catch_up(self._space.session.latest_view().head)
+        owned = self.owned
         self.own(keys)
-        take_over_ids(self._space, self._locks, keys)
+        if messages.DATABASE in owned:
+            return
+        if messages.DATABASE in keys:
+            take_over_all_ids(self._space, self._locks, owned)
+        else:
+            take_over_ids(self._space, self._locks, keys)
+
+    def narrow_to(self, keys: messages.Keys) -> None:
+        """Exchange its lock of the database for some tables. Only a rollback of the whole branch may follow."""
+        locks = self._locks
+        for part in in_parts(keys):
+            locks.ask(messages.LockRequest(keys=part))
+        self.own(keys)
+        del self.owned[messages.DATABASE]
+        locks.release(0, {key: mode for key, mode in locks.held.items() if key != messages.DATABASE})
 
     def own(self, keys: messages.Keys) -> None:
         """Note locked tables, which no commit after the shown version may have changed."""

@@ -263,7 +263,18 @@ class Driver:
             return run_setting(space, tx, statement)
         if tx is None and is_plain and kind is not StatementKind.OTHER:
             return self._alone(statement, kind, items)
+        if tx is None and statement.verb == "vacuum" and space.sequences.includes_ids:
+            self._store_given_ids()
         return self._write(statement, items, is_plain=is_plain)
+
+    def _store_given_ids(self) -> None:
+        """Do what `branch_ids.py` asks for in a transaction of its own, because VACUUM cannot be part of one."""
+        tx = self._begin()
+        try:
+            tx.take_turn()
+            self._commit(tx)
+        finally:
+            self._end()
 
     def expect_pages(self, *, is_write: bool) -> None:
         """Prepare for SQLite to read or write anything."""

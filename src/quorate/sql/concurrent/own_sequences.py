@@ -25,6 +25,11 @@ class SequenceName(NamedTuple):
     name: str
 
     @property
+    def table(self) -> str:
+        """The table that a transaction has to share before it takes a value."""
+        return self.name if self.home == IDS else SEQUENCES
+
+    @property
     def keys(self) -> tuple[str, ...]:
         """Each of them gives it to a branch."""
         if self.home == IDS:

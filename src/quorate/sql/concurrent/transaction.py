@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from quorate.kernel import marks, seconds
 from quorate.sql.concurrent import kept_steps
+from quorate.sql.concurrent.branch_ids import take_over_all_ids
 from quorate.sql.concurrent.branches import WHOLE_DATABASE, Branch, keys_of_reads, table_keys
 from quorate.sql.concurrent.defaults import Defaults, UsedFunctions
 from quorate.sql.concurrent.holder import LockHolder
@@ -391,6 +392,7 @@ class RowTransaction:
             locks.release(trail_count)
             raise
         self.has_turn = self.has_snapshot = True
+        take_over_all_ids(space, locks)
 
     def check_removal(self, tables: Iterable[str]) -> None:
         """Fail if some tables, from which it removes rows without a log, differ from their temporary copies."""
@@ -529,9 +531,12 @@ class RowTransaction:
         """Prepare its sequences for a rollback, and return their positions. See `kept_steps.py`."""
         positions = kept_steps.positions_to_keep(self, savepoint.definition_count)
         del self.space.sequences.definitions[savepoint.definition_count :]
-        if positions and self.branch is not None and self._can_resume_log(number):
-            later = dict(self.locks.trail[savepoint.trail_count :])
-            kept_steps.commit_released(self, positions, () if savepoint.had_log else self.branch.owned.keys() - later)
+        if positions and self._can_resume_log(number):
+            if savepoint.had_log:
+                kept_steps.commit_all(self, positions)
+            elif self.branch is not None and messages.DATABASE not in self.branch.owned:
+                later = dict(self.locks.trail[savepoint.trail_count :])
+                kept_steps.commit_released(self, positions, self.branch.owned.keys() - later)
         return positions
 
     def _can_resume_log(self, number: int) -> bool:

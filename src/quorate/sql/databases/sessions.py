@@ -221,6 +221,14 @@ class Session:
         self.ticket = ticket.after = None
         return View(head) if head.tag == changes.tag else View(view.head, (changes, *view.layers))
 
+    def pass_turn(self, other: "Session") -> None:
+        """Give the turn to the next transaction of another session of this client. No writer can come in between."""
+        assert other.store is self.store, "a ticket belongs to the writers of one client"
+        other._loop = self._loop
+        other._borrowed = self.ticket
+        self.ticket = None
+        self.give_up_turn()
+
     def stop_writing(self) -> None:
         """Note that SQLite no longer needs the turn."""
         self.give_up_turn()

@@ -72,7 +72,15 @@ class SequenceConnection:
 
     def commit_positions(self, positions: SequencePositions) -> None:
         """Move sequences forward that the caller has locked. See `kept_steps.py`."""
-        self._in_transaction(partial(_commit_positions, positions))
+
+        def commit(tx: RowTransaction) -> None:
+            caller = self._caller()
+            if caller is not None and caller.space.session.ticket is not None:
+                caller.space.session.pass_turn(tx.space.session)
+                tx.take_turn()
+            _commit_positions(positions, tx)
+
+        self._in_transaction(commit)
 
     # -- sequences of their own --------
 
