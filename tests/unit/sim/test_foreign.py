@@ -69,7 +69,20 @@ def test_time_is_the_hosts() -> None:
     assert spans == [3600] * 4
     assert (aware.year, aware.month, aware.day, aware.hour) == (YEAR, 1, 1, 1)
     assert naive.astimezone(datetime.UTC).hour == 1
-    assert (utc.tm_year, utc.tm_hour, today.year) == (YEAR, 1, naive.year)
+    assert (utc.tm_year, utc.tm_hour, today) == (YEAR, 1, naive.date())
+
+
+def test_numbered_clocks_are_the_hosts():
+    async def program():
+        await asyncio.sleep(3600)
+        with pytest.raises(OSError, match="Invalid argument"):
+            time.clock_gettime(1_000)
+        return (
+            time.clock_gettime(time.CLOCK_REALTIME) - time.time(),
+            time.clock_gettime_ns(time.CLOCK_MONOTONIC) - time.monotonic_ns(),
+        )
+
+    assert on_host(program) == (0, 0)
 
 
 def test_a_blocking_sleep_stalls_its_host_alone() -> None:

@@ -1,6 +1,7 @@
 """`time` and `datetime` by the clocks of the running host."""
 
 import datetime as dt
+import sys
 import time
 from collections.abc import Callable
 from typing import Any
@@ -11,6 +12,8 @@ from quorate.sim.running import current, running_incarnation
 from quorate.sim.time import BILLION
 
 _localtime = time.localtime
+# CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI. Python has a name only for the last.
+_LINUX_WALL_CLOCKS = (5, 8, 11)
 
 
 def _sleep(incarnation: HostProcess, seconds: float, /) -> None:
@@ -53,6 +56,13 @@ def _clock(read: Callable[[HostLoop], float]) -> Make:
     return make
 
 
+def _numbered_clock_ns(incarnation: HostProcess, clock_id: int, /) -> int:
+    time.clock_getres(clock_id)  # raises the error for an unknown clock
+    incarnation.count_clock_reading()
+    is_wall = clock_id == time.CLOCK_REALTIME or (sys.platform == "linux" and clock_id in _LINUX_WALL_CLOCKS)
+    return incarnation.loop.wall_ns() if is_wall else incarnation.loop.time_ns()
+
+
 def replacements() -> Replacements:
     """Yield the functions of `time`."""
     yield time, "time", _clock(lambda loop: loop.wall_ns() / BILLION)
@@ -60,6 +70,8 @@ def replacements() -> Replacements:
     for name in ("monotonic", "perf_counter", "process_time", "thread_time"):
         yield time, name, _clock(lambda loop: loop.time())
         yield time, f"{name}_ns", _clock(lambda loop: loop.time_ns())
+    yield time, "clock_gettime_ns", on_host(_numbered_clock_ns)
+    yield time, "clock_gettime", on_host(lambda *args: _numbered_clock_ns(*args) / BILLION)
     yield time, "sleep", on_host(_sleep)
     for name in ("gmtime", "localtime", "ctime"):
         yield time, name, _of_now(0)
@@ -76,12 +88,22 @@ def _utcnow(incarnation: HostProcess, cls: Any) -> Any:
     return _now(incarnation, cls, dt.UTC).replace(tzinfo=None)
 
 
+def _today(incarnation: HostProcess, cls: Any) -> Any:
+    """From Python 3.15 on, `date.today` no longer calls `time.time`."""
+    incarnation.count_clock_reading()
+    return cls.fromtimestamp(incarnation.loop.wall_ns() / BILLION)
+
+
 def install(undo: list[Callable[[], None]]) -> None:
-    """Replace `datetime.now` and `utcnow` in the type itself, so that it works however the type was imported."""
-    for name, answer in (("now", _now), ("utcnow", _utcnow)):
-        original = vars(dt.datetime)[name]
+    """Replace `now`, `utcnow` and `today` in the types themselves, so that it works however these were imported."""
+    for kind, name, answer in (
+        (dt.datetime, "now", _now),
+        (dt.datetime, "utcnow", _utcnow),
+        (dt.date, "today", _today),
+    ):
+        original = vars(kind)[name]
 
         def real(cls: Any, *args: Any, original: Any = original, **keywords: Any) -> Any:
             return original.__get__(None, cls)(*args, **keywords)
 
-        replace_method(dt.datetime, name, classmethod(on_host(answer)(real)), undo)
+        replace_method(kind, name, classmethod(on_host(answer)(real)), undo)
