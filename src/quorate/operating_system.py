@@ -24,6 +24,8 @@ from typing import IO, Final, NamedTuple
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """The command of `fcntl` that empties the cache of the drive. Only macOS has it."""
 IS_MACOS: Final = FULL_SYNC is not None
+WALL_CLOCK_IDS: Final = (0,) if IS_MACOS else (0, 5, 8, 11)
+"""CLOCK_REALTIME; on Linux also CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI."""
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------

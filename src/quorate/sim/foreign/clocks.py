@@ -1,19 +1,17 @@
 """`time` and `datetime` by the clocks of the running host."""
 
 import datetime as dt
-import sys
 import time
 from collections.abc import Callable
 from typing import Any
 
+from quorate.operating_system import WALL_CLOCK_IDS
 from quorate.sim.foreign.hosted import Make, Replacements, on_host, replace_method
 from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.running import current, running_incarnation
 from quorate.sim.time import BILLION
 
 _localtime = time.localtime
-# CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI. Python has a name only for the last.
-_LINUX_WALL_CLOCKS = (5, 8, 11)
 
 
 def _sleep(incarnation: HostProcess, seconds: float, /) -> None:
@@ -59,8 +57,7 @@ def _clock(read: Callable[[HostLoop], float]) -> Make:
 def _numbered_clock_ns(incarnation: HostProcess, clock_id: int, /) -> int:
     time.clock_getres(clock_id)  # raises the error for an unknown clock
     incarnation.count_clock_reading()
-    is_wall = clock_id == time.CLOCK_REALTIME or (sys.platform == "linux" and clock_id in _LINUX_WALL_CLOCKS)
-    return incarnation.loop.wall_ns() if is_wall else incarnation.loop.time_ns()
+    return incarnation.loop.wall_ns() if clock_id in WALL_CLOCK_IDS else incarnation.loop.time_ns()
 
 
 def replacements() -> Replacements:
