@@ -55,9 +55,11 @@ def test_nextval_does_not_outwait_a_transaction_that_needs_the_database(site, ty
     one.execute(f"BEGIN; {ADD}")
     other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO notes VALUES (1)")
     waiting = queued(site, other, "PRAGMA user_version = 1", 1)
-    with pytest.raises(Deadlock):
-        one.execute(NEXT)
+    assert one.execute(NEXT).fetchone() == (1,)
+    assert not waiting.done()
+    one.execute("COMMIT")
     waiting.result()
+    assert other.execute(f"COMMIT; {NEXT}").fetchone() == (2,)
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
