@@ -227,7 +227,7 @@ class LockTable(Generic[L]):
             locker.is_admitted = False
 
     def admit_beside(self, locker: L, parent: L) -> None:
-        """Grant DATABASE at once if a parent shares it. Whoever wants it alone has to wait for that parent anyway."""
+        """Grant DATABASE at once if the parent shares it. An exclusive request has to wait for the parent anyway."""
         if parent.held.get(messages.DATABASE) == messages.SHARE:
             locker.held[messages.DATABASE] = self.holders[messages.DATABASE][locker] = messages.SHARE
 
