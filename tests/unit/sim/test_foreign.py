@@ -72,6 +72,15 @@ def test_time_is_the_hosts() -> None:
     assert (utc.tm_year, utc.tm_hour, today) == (YEAR, 1, naive.date())
 
 
+def test_today_follows_a_mock_of_the_time():
+    async def program():
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(time, "time", lambda: 1e9)
+            return datetime.date.today()
+
+    assert on_host(program) == datetime.date(*time.localtime(1e9)[:3])
+
+
 def test_numbered_clocks_are_the_hosts():
     async def program():
         await asyncio.sleep(3600)

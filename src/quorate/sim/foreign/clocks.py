@@ -85,10 +85,9 @@ def _utcnow(incarnation: HostProcess, cls: Any) -> Any:
     return _now(incarnation, cls, dt.UTC).replace(tzinfo=None)
 
 
-def _today(incarnation: HostProcess, cls: Any) -> Any:
+def _today(_incarnation: HostProcess, cls: Any) -> Any:
     """From Python 3.15 on, `date.today` no longer calls `time.time`."""
-    incarnation.count_clock_reading()
-    return cls.fromtimestamp(incarnation.loop.wall_ns() / BILLION)
+    return cls.fromtimestamp(time.time())
 
 
 def install(undo: list[Callable[[], None]]) -> None:
