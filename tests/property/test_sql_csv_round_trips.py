@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+from decimal import Decimal
 
 import pytest
 from hypothesis import Phase, given, settings
@@ -150,8 +151,8 @@ def test_a_row_that_is_not_exact_is_named(typed, row):
         typed.load(f'"name","age"\n"a\r\nb",1\n{row}\n', "people", is_exact=True)
 
 
-CELLS = ["007", "-007", "+1", "+1.5", "1.10", "1.0", "01.5", ".5", "-0", "1e5", "12E3", "0.00001", "9" * 25, "NULL"]
-CELLS += ["0.1234567890123456789", " 5", "5 ", "555 123 456", "2024.1.5", "2024-01-05 10:00:00+02:00", "2024-01-05"]
+CELLS = ["007", "-007", "+1", "01.5", "004.60", "1e5", "12E3", "9" * 25, "NULL"]
+CELLS += ["0.1234567890123456789", "555 123 456", "2024.1.5", "2024-01-05 10:00:00+02:00", "2024-01-05"]
 
 
 @pytest.mark.parametrize("dialect", ["plain", "typed"])
@@ -162,8 +163,32 @@ def test_a_guessed_type_loses_no_characters(request, dialect):
 
 
 def test_numbers_that_lose_nothing_or_have_a_given_notation_are_numbers(plain):
-    assert plain.load("a,b,c\n-5,1.5,1.10\n") == [(-5, 1.5, "1.10")]
+    assert plain.load("a,b,c\n-5,1.5,1.10\n") == [(-5, 1.5, 1.1)]
     assert plain.load("a,b\n1.10,1e5\n", decimal=".") == [(1.1, 100_000)]
+
+
+DECIMALS = ["4.50", "12.00", "-4.50", "12", "0.00001", ".5", "+1.5", "-0.00", " 4.50 ", "0.30000000000000004"]
+
+
+@pytest.mark.parametrize("dialect", ["plain", "typed"])
+def test_a_column_of_plain_decimals_is_numeric(request, dialect):
+    """As text, 12.00 would be less than 5."""
+    site = request.getfixturevalue(dialect)
+    rows = site.load("item,price\n" + "".join(f"tea,{cell}\n" for cell in [*DECIMALS, ""]), "prices")
+    assert [Decimal(str(price)) for _, price in rows[:-1]] == list(map(Decimal, DECIMALS))
+    assert rows[-1] == ("tea", None)
+    assert site.rows("SELECT count(*) FROM prices WHERE price > 5") == [(2,)]
+
+
+def test_a_long_decimal_is_a_number_only_where_it_keeps_its_digits(plain, typed):
+    text = "a,b\n1.234567890123456789,12.00\n"
+    assert repr(typed.load(text)) == repr([(Decimal("1.234567890123456789"), Decimal("12.00"))])
+    assert plain.load(text, decimal=".") == [("1.234567890123456789", 12)]
+
+
+@pytest.mark.parametrize("last", ["004.60", "12E3", "n/a"])
+def test_a_late_code_keeps_the_whole_column_as_it_is(plain, last):
+    assert plain.load("a\n" + "4.50\n" * 300 + f"{last}\n") == [("4.50",)] * 300 + [(last,)]
 
 
 @pytest.mark.parametrize("notation", ["csv", "spreadsheet"])

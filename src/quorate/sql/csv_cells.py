@@ -23,8 +23,9 @@ _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}))?)?\s?([ap
 _DATE: Final = re.compile(r"(\d{1,4})([-./]) ?(\d\d?)\2 ?(\d{1,4})(?:(?:t|,? +)(.+))?")
 INFINITY: Final = re.compile(r"[-+]?inf(?:inity)?", re.IGNORECASE | re.ASCII)
 _NOT_DIGITS: Final = re.compile(r"\D")
-# An ordinary space is not among them, because it also divides telephone numbers.
-_MARKS: Final = re.compile(f"[.,{_GAPS.lstrip(' ')}]")
+# A leading zero, an exponent, or the spaces of a telephone number.
+_MAY_BE_CODE: Final = re.compile(r"\A[-+−]?0\d|[eE]|\A[^., ]* [^.,]*\Z")
+_PLAIN_DECIMAL: Final = re.compile(r"-?\d+[.,]\d+", re.ASCII)
 # Versions such as 2024.1.5.
 _SHORT_PARTS: Final = re.compile(r"\d{4}\.(?:\d\.\d\d?|\d\d\.\d)|\d{4}-(?:\d-\d\d?|\d\d-\d)")
 _TRUTHS: Final = dict.fromkeys(("true", "t", "yes", "y", "1"), "1") | dict.fromkeys(("false", "f", "no", "n", "0"), "0")
@@ -88,24 +89,28 @@ def notations(kind: str, *, points: str, orders: tuple[str, ...]) -> list[Notati
     return [_time] * (kind == "time")
 
 
-def keeps_characters(kind: str, cell: str, text: str, *, has_decimals: bool) -> bool:
-    """Return whether a column of a type would give back every sign, digit and space of a cell.
+def keeps_meaning(kind: str, cell: str, text: str) -> bool:
+    """Return whether a cell is certainly a value of a type, and not a code that only looks like one.
 
-    `text` is the standard text for the cell. Only the notation may differ: the marks in a number, and the spelling of
-    a date. Without `has_decimals` the column stores a float, which has no zeros at its end.
+    `text` is the standard text for the cell. The zeros at the end of 4.50 do not make it a code.
     """
-    if cell != cell.strip():
-        return False
+    cell = cell.strip()
     if kind == "date":
         return len(_NOT_DIGITS.sub("", cell)) <= 8 and not _SHORT_PARTS.fullmatch(cell)
     if kind == "timestamptz":
         return not datetime.fromisoformat(text).utcoffset() and not _SHORT_PARTS.fullmatch(cell)
-    value = Decimal(text)
-    shown = f"{value or abs(value):f}"
-    has_decimal_comma = "." in text and cell.rpartition(",")[2] == text.rpartition(".")[2]
-    if kind == "numeric" and not has_decimals and not has_decimal_comma:  # no code or version has a decimal comma
-        shown = repr(float(shown)).removesuffix(".0")
-    return "e" not in shown and _MARKS.sub("", cell.replace("−", "-")) == shown.replace(".", "")
+    if _MAY_BE_CODE.search(cell):
+        return False
+    # 12.00 is a decimal, although an integer has its value.
+    return kind == "numeric" or _NOT_DIGITS.sub("", cell) == text.lstrip("-")
+
+
+def is_exact_decimal(cell: str, *, has_decimals: bool) -> bool:
+    """Return whether a cell is a plain decimal whose value a column keeps. Without `has_decimals` it stores a float."""
+    if not _PLAIN_DECIMAL.fullmatch(cell):
+        return False
+    value = Decimal(cell.replace(",", "."))
+    return has_decimals or Decimal(repr(float(value))) == value
 
 
 class Reading:

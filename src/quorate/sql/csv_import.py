@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import UsageError
 from quorate.runtime import read_lines
-from quorate.sql.csv_cells import INFINITY, Reading, keeps_characters, notations
+from quorate.sql.csv_cells import INFINITY, Reading, is_exact_decimal, keeps_meaning, notations
 from quorate.sql.csv_exact import ExactCell, NotExactError, Numeral, exact_rows, input_text
 from quorate.sql.csv_replacements import TableReplacement
 from quorate.sql.csv_sheets import Sheet, columns_named, line_error
@@ -57,7 +57,7 @@ class _Content(NamedTuple):
 # -- files of other programs --------
 
 
-def _readings(sheet: Sheet, *, is_new: bool, **options: Any) -> list[list[Reading]]:
+def _readings(sheet: Sheet, *, is_new: bool, is_typed: bool, **options: Any) -> list[list[Reading]]:
     """Return the ways in which each column can be read, with the narrowest type first."""
     kinds = [list(_DECLARATIONS) if is_new else [one.type.name] for one in sheet.columns]
     candidates = [[Reading(kind, notations(kind, **options)) for kind in some] for some in kinds]
@@ -66,7 +66,7 @@ def _readings(sheet: Sheet, *, is_new: bool, **options: Any) -> list[list[Readin
         for place, cell in enumerate(map(str.strip, cells)):
             if cell:
                 filled.add(place)
-                if is_new and _IS_CODE(cell):
+                if is_new and _IS_CODE(cell) and not is_exact_decimal(cell, has_decimals=is_typed):
                     codes.add(place)
                 for one in candidates[place]:
                     one.note(line, cell)
@@ -109,18 +109,13 @@ def _value(cell: str, column: ColumnDefinition, reading: Reading) -> str | bytes
 
 
 def _drop_lossy(
-    sheet: Sheet,
-    candidates: list[list[Reading]],
-    guessed: set[str],
-    report: Callable[[str], object],
-    *,
-    has_decimals: bool,
+    sheet: Sheet, candidates: list[list[Reading]], guessed: set[str], report: Callable[[str], object]
 ) -> None:
-    """Remove those of the `guessed` types that would lose characters. The last candidate of each column is text."""
+    """Remove those of the `guessed` types that would change a code. The last candidate of each column is text."""
     for line, cells in sheet:
         for column, some, cell in zip(sheet.columns, candidates, cells, strict=True):
             while (one := some[0]).kind in guessed and cell.strip():
-                if keeps_characters(one.kind, cell, one.value(cell), has_decimals=has_decimals):
+                if keeps_meaning(one.kind, cell, one.value(cell)):
                     break
                 del some[0]
                 if some[0].kind == "text":
@@ -133,7 +128,8 @@ def _drop_lossy(
 def _sheet_content(
     sheet: Sheet, *, is_new: bool, is_typed: bool, decimal: str, dates: str, report: Callable[[str], object]
 ) -> _Content:
-    candidates = _readings(sheet, is_new=is_new, points=decimal or ".,", orders=(dates,) if dates else ("dmy", "mdy"))
+    orders = (dates,) if dates else ("dmy", "mdy")
+    candidates = _readings(sheet, is_new=is_new, is_typed=is_typed, points=decimal or ".,", orders=orders)
     declarations = []
     if is_new:
         guessed: set[str] = set()
@@ -141,7 +137,7 @@ def _sheet_content(
             guessed.update(_NUMBERS)
         if not dates:
             guessed.update(("date", "timestamptz"))
-        _drop_lossy(sheet, candidates, guessed, report, has_decimals=is_typed)
+        _drop_lossy(sheet, candidates, guessed, report)
         spelled = _DECLARATIONS if is_typed else _DECLARATIONS | {"timestamptz": "datetime"}
         declarations = [spelled[some[0].kind] for some in candidates]
     readings = [some[0] for some in candidates]
