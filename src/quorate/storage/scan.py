@@ -75,9 +75,10 @@ class Segment:
     last_ordinals: dict[GroupId, int] = field(default_factory=dict)
     block_count: int = 0
     record_count: int = 0
-    # Highest durable ordinal recorded in a block, and the offset of the first block with frames above it.
+    # Highest durable ordinal recorded in a block, and the end of the block with that frame; 0 if it is in an earlier
+    # segment. Only the bytes before this offset are known to have been synced.
     durable_ordinal: int = 0
-    unmarked_offset: int = HEADER_BYTES
+    unmarked_offset: int = 0
     cut: Cut | None = None
 
 
@@ -166,13 +167,13 @@ def read_segment(name: str, header: SegmentHeader, data: bytes, *, is_last: bool
             segment.last_ordinals[frame.group] = frame.ordinal
             segment.record_count += len(frame.records)
         found += frames
-        ends.append((block.last_ordinal, offset))
         segment.block_count += 1
         segment.last_ordinal = block.last_ordinal
         segment.durable_ordinal = max(segment.durable_ordinal, block.durable_ordinal)
         segment.end_offset = offset + BLOCK_HEADER_BYTES + block.content_bytes
-    above = [offset for last_ordinal, offset in ends if last_ordinal > segment.durable_ordinal]
-    segment.unmarked_offset = above[0] if above else segment.end_offset
+        if frames:
+            ends.append((block.last_ordinal, segment.end_offset))
+    segment.unmarked_offset = max((end for ordinal, end in ends if ordinal <= segment.durable_ordinal), default=0)
     return segment, found
 
 

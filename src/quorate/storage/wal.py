@@ -30,8 +30,9 @@ uses the last sixteenth of `free_bytes_min`: a checkpoint or a small snapshot ne
 reacts. Below three times `free_bytes_min` (`is_tight`), the log creates smaller segments, which can be deleted sooner.
 
 Failures. After a failed sync, the content of the device is unknown, so the log stops permanently. When a log is opened
-again, it first rewrites in place all blocks that no later block records as stable, and then syncs. After a failed sync,
+again, it first rewrites in place everything that no later block records as stable, and then syncs. After a failed sync,
 the page cache can hold clean pages that never reached the device, and reading them back would look like durable data.
+That includes marks and the header of a new segment: they hold no records, but the log does not open with a hole there.
 
 Source: group commit: DeWitt et al. 1984; telling torn from damaged: Alagappan et al. 2018 (protocol-aware recovery);
 failed syncs: Rebello et al. 2020.
@@ -213,7 +214,7 @@ class WriteAheadLog:
         return self
 
     def _make_stable(self, segment: Segment) -> None:
-        """Make the recovered log stable: cut the torn end, rewrite blocks not recorded as stable, and sync."""
+        """Make the recovered log stable: cut the torn end, rewrite all not recorded as stable, and sync."""
         file = self._disk.open(segment.name)
         cut = segment.cut
         if cut is not None:
@@ -226,9 +227,7 @@ class WriteAheadLog:
                 cut.reason,
             )
             file.truncate(segment.end_offset)
-        # Blocks that a later block records as stable need not be written again.
-        if segment.end_offset > HEADER_BYTES and segment.durable_ordinal < segment.last_ordinal:
-            begin = segment.unmarked_offset
+        if (begin := segment.unmarked_offset) < segment.end_offset:
             file.write(begin, file.read(begin, segment.end_offset - begin))
         file.sync_now()
         self._disk.sync_names()
