@@ -9,7 +9,7 @@ from quorate.doors.access import Users
 from quorate.doors.resp import commands, dispatch
 from quorate.doors.resp.config import RespConfig
 from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.maintenance import extend_timeout
+from quorate.doors.resp.maintenance import TimeoutExtensions
 from quorate.doors.resp.shared import SharedState
 from quorate.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, seconds
@@ -57,6 +57,7 @@ class RespServer(SharedState[Connection]):
         self._housekeeping_timer: Timer | None = None
         # When the node had a leader for the last time while clients waited for elements.
         self._led_at_ns = self.clock.now()
+        self._extensions = TimeoutExtensions()
 
     # -- lifecycle --------
 
@@ -117,8 +118,7 @@ class RespServer(SharedState[Connection]):
         self.sentinel.look()
         self.blocking.forget_idle()
         now = self.clock.now()
-        for connection in self.connections.values() if self.is_held_up() else ():
-            extend_timeout(connection, now // SECOND)
+        self._extensions.extend(self.connections.values() if self.is_held_up() else (), now)
         if self.blocking.count == 0 or self.backend.info().leader is not None:
             self._led_at_ns = now
         elif now - self._led_at_ns > _LEADERLESS_MAX:
