@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import threading
+from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -48,11 +49,22 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
+    def maybe_fail(self):
+        """Give the next planned error, if any; None breaks the connection."""
+        self.server.requests.append((self.command, "x-amz-checksum-sha256" in self.headers))
+        if not self.server.errors:
+            return False
+        if (error := self.server.errors.pop(0)) is not None:
+            self.answer(*error)
+        return True
+
     def do_PUT(self):
         body, name = self.rfile.read(int(self.headers["Content-Length"])), self.path.removeprefix("/acme/")
+        if self.maybe_fail():
+            return
         if "Credential=node/" not in self.headers["Authorization"]:
             self.answer(403, b"InvalidAccessKeyId")
-        elif ("x-amz-checksum-sha256" in self.headers) != self.server.wants_checksum:
+        elif self.server.wants_checksum not in (None, "x-amz-checksum-sha256" in self.headers):
             self.answer(400, b"InvalidRequest")
         elif name in self.server.objects:
             self.answer(412, b"PreconditionFailed")
@@ -62,6 +74,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         name = self.path.removeprefix("/acme/")
+        if self.maybe_fail():
+            return
         if prefix := parse_qs(urlsplit(self.path).query).get("prefix"):
             row = "<Contents><Key>{}</Key><Size>1</Size><LastModified>2026-06-01T00:00:00Z</LastModified></Contents>"
             rows = "".join(row.format(one) for one in self.server.objects if one.startswith(prefix[0]))
@@ -75,13 +89,18 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
-        self.answer(403, b"AccessDenied")
+        if not self.maybe_fail():
+            self.answer(403, b"AccessDenied")
+
+    def do_HEAD(self):
+        self.answer(200 if self.path.removeprefix("/acme/") in self.server.objects else 404)
 
 
 @pytest.fixture
 def bucket(monkeypatch):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.objects, server.cold, server.wants_checksum = {}, set(), True
+        server.errors, server.requests = [], []
         log_in(monkeypatch, f"127.0.0.1:{server.server_port}")
         threading.Thread(target=server.serve_forever, args=[0.01]).start()
         yield server
@@ -111,6 +130,87 @@ def test_a_provider_need_not_know_checksums(bucket):
     bucket.wants_checksum = False
     objects = backups.open_objects(URL)
     assert [objects.create("a/b", b"c"), objects.create("a/b", b"d"), objects.read("a/b")] == [True, False, b"c"]
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        (400, b"BadDigest"),
+        (400, b"XAmzContentSHA256Mismatch"),
+        (400, b"IncompleteBody"),
+        (400, b"RequestTimeout"),
+        (400, b"KMS.ThrottlingException"),
+        (409, b"ConditionalRequestConflict"),
+        (409, b"OperationAborted"),
+        (503, b"SlowDown"),
+        None,
+    ],
+)
+def test_an_upload_is_repeated_with_its_checksum_after_a_temporary_error(bucket, error):
+    bucket.wants_checksum, bucket.errors = None, [error] * 3
+    objects = backups.open_objects(URL)
+    assert [objects.create("a/b", b"c"), objects.create("a/d", b"e")] == [True, True]
+    assert bucket.requests == [("PUT", True)] * 5
+    assert bucket.objects == {"quorate/a/b": b"c", "quorate/a/d": b"e"}
+
+
+def test_an_upload_that_is_always_damaged_fails_and_never_goes_without_its_checksum(bucket, monkeypatch):
+    monkeypatch.setattr("quorate.backups.bucket._RETRY_FOR", timedelta(seconds=0.3))
+    bucket.wants_checksum, bucket.errors = None, [(400, b"BadDigest")] * 100
+    with pytest.raises(OSError, match=r"BadDigest.*repeated without success"):
+        backups.open_objects(URL).create("a/b", b"c")
+    assert (set(bucket.requests), bucket.objects) == ({("PUT", True)}, {})
+
+
+def test_an_unexplained_refusal_does_not_turn_checksums_off(bucket):
+    bucket.wants_checksum, bucket.errors = None, [(400, b"InvalidRequest")]
+    objects = backups.open_objects(URL)
+    assert objects.create("a/b", b"c")
+    bucket.errors = [(400, b"InvalidRequest")] * 2
+    with pytest.raises(OSError, match="InvalidRequest"):
+        objects.create("a/d", b"e")
+    assert bucket.requests == [("PUT", True)] * 3
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        ((400, b"ExpiredToken"), "AWS_SESSION_TOKEN"),
+        ((400, b"AuthorizationHeaderMalformed"), "AWS_REGION"),
+        ((403, b"RequestTimeTooSkewed"), "clock"),
+        ((404, b"NoSuchBucket"), "Create the bucket"),
+        ((409, b"InvalidBucketState"), "InvalidBucketState"),
+    ],
+)
+def test_a_lasting_error_is_reported_at_once_and_not_as_a_missing_or_existing_object(bucket, error, advice):
+    objects = backups.open_objects(URL)
+    calls = (objects.create, "a/b", b"c"), (objects.read, "a/b"), (objects.names, "a"), (objects.delete, "a/b")
+    for call, *args in calls:
+        bucket.errors = [error]
+        with pytest.raises(OSError, match=advice) as caught:
+            call(*args)
+        assert not isinstance(caught.value, FileNotFoundError)
+    assert len(bucket.requests) == len(calls)
+
+
+def test_a_conflict_means_an_existing_object_only_if_there_is_one(bucket):
+    objects = backups.open_objects(URL)
+    assert objects.create("a/b", b"c")
+    for error in (409, b"ConditionalRequestConflict"), (409, b"FileAlreadyExists"):
+        bucket.errors = [error]
+        assert not objects.create("a/b", b"d")
+    assert objects.read("a/b") == b"c"
+
+
+def test_reads_and_deletions_are_repeated_after_a_temporary_error(bucket):
+    objects = backups.open_objects(URL)
+    bucket.objects["quorate/a/b"], bucket.errors = b"c", [(400, b"RequestTimeout")]
+    assert objects.read("a/b") == b"c"
+    refused = b"<Error><Key>quorate/a/b</Key><Code>InternalError</Code><Message>again</Message></Error>"
+    deleted = b"<Deleted><Key>quorate/a/b</Key></Deleted>"
+    bucket.errors = [(200, b"<DeleteResult>%s</DeleteResult>" % result) for result in (refused, deleted)]
+    objects.delete("a/b")
+    assert bucket.errors == []
 
 
 def test_a_profile_gives_the_login(bucket, monkeypatch, tmp_path):

@@ -1,24 +1,47 @@
 """Objects in S3."""
 
 import configparser
+import logging
 import os
-import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import time
+from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
+from enum import Enum, auto
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+from quorate.backups.s3_errors import S3Error
 from quorate.kernel.errors import UsageError
+
+T = TypeVar("T")
+
+log = logging.getLogger("quorate.backups")
 
 # A call blocks the archiver. The client's default of three minutes would keep another node from taking over.
 _RETRY_FOR: Final = timedelta(seconds=15)
-_REJECTED: Final = re.compile(r"400 Bad Request|501 Not Implemented")
+_FIRST_DELAY_S: Final = 0.05
+# It includes the lookup of the name. The client's default is five seconds, which a dead first name server uses up.
+_CONNECT_TIMEOUT: Final = "15s"
 _LOGIN_KEYS: Final = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 
 
 class InColdStorage(OSError):
     """An object must be thawed before it can be read."""
+
+
+class _Checksums(Enum):
+    """What the provider has done with the checksums of uploads, which Object Lock requires."""
+
+    UNTRIED = auto()
+    ACCEPTED = auto()
+    REFUSED = auto()
+
+
+class _RequestFailed(OSError):
+    def __init__(self, url: str, error: S3Error) -> None:
+        super().__init__(f"{url}: {error.advice}")
+        self.error = error
 
 
 class Bucket:
@@ -30,49 +53,84 @@ class Bucket:
         except ImportError as cause:
             raise UsageError("s3:// needs the package obstore: install Quorate with the extra 's3'") from cause
         self._url, self._errors = url, exceptions
-        options: dict[str, Any] = {"retry_config": {"retry_timeout": _RETRY_FOR}, **_profile()}
-        with self._translated():
-            self._store = store.S3Store.from_url(url, **options)
-            # Object Lock requires a checksum with each upload.
-            self._uploader = store.S3Store.from_url(url, checksum_algorithm="SHA256", **options)
+        self._checksums = _Checksums.UNTRIED
+        place = self._request(lambda: store.S3Store.from_url(url, **_profile()))
+        # `client_options` would replace those that the variables give, and `from_url` takes no other form.
+        options: dict[str, Any] = {
+            "config": place.config,
+            "prefix": place.prefix,
+            "retry_config": {"retry_timeout": _RETRY_FOR},
+            "connect_timeout": os.environ.get("AWS_CONNECT_TIMEOUT", _CONNECT_TIMEOUT),
+        }
+        self._store = self._request(lambda: store.S3Store(**options))
+        self._checking_store = self._request(lambda: store.S3Store(checksum_algorithm="SHA256", **options))
 
-    @contextmanager
-    def _translated(self) -> Iterator[None]:
-        try:
-            yield
-        except self._errors.BaseError as cause:
-            if "InvalidObjectState" in str(cause):
-                raise InColdStorage("it is in cold storage, and must be thawed") from cause
-            reason = " ".join(str(cause).partition("Debug source")[0].split())
-            raise OSError(f"{self._url}: {reason}. Check the bucket and the AWS_* variables") from cause
+    def _request(self, send: Callable[[], T]) -> T:
+        """Return the result of a request. Repeat it while S3 asks for that, and raise other errors as OSError."""
+        deadline_s, delay_s = time.monotonic() + _RETRY_FOR.total_seconds(), _FIRST_DELAY_S
+        while True:
+            try:
+                return send()
+            except (self._errors.BaseError, FileNotFoundError) as cause:
+                error = S3Error.parse(cause)
+                if isinstance(cause, FileNotFoundError) and error.code != "NoSuchBucket":
+                    raise
+                if error.code == "InvalidObjectState":
+                    raise InColdStorage("it is in cold storage, and must be thawed") from cause
+                if not error.is_temporary or time.monotonic() + delay_s > deadline_s:
+                    raise _RequestFailed(self._url, error) from cause
+            time.sleep(delay_s)
+            delay_s *= 2
 
     def create(self, name: str, data: bytes) -> bool:
         """See `Objects`."""
-        with self._translated(), suppress(self._errors.AlreadyExistsError):
+        if self._checksums is _Checksums.REFUSED:
+            return self._upload(self._store, name, data)
+        # One refusal may be an accident. And a provider that has accepted a checksum refuses for another reason.
+        for _ in range(2):
             try:
-                self._uploader.put(name, data, mode="create")
-            except self._errors.GenericError as cause:
-                if not _REJECTED.search(str(cause)):
+                is_new = self._upload(self._checking_store, name, data)
+            except _RequestFailed as failure:
+                if self._checksums is _Checksums.ACCEPTED or not failure.error.may_refuse_checksum:
                     raise
-                self._store.put(name, data, mode="create")  # some providers do not know the checksum
-                self._uploader = self._store
+            else:
+                if is_new:  # otherwise the provider may not have looked at the checksum
+                    self._checksums = _Checksums.ACCEPTED
+                return is_new
+        is_new = self._upload(self._store, name, data)
+        self._checksums = _Checksums.REFUSED
+        log.info("%s refuses uploads with a checksum, so they are sent without one", self._url)
+        return is_new
+
+    def _upload(self, store: Any, name: str, data: bytes) -> bool:
+        try:
+            self._request(lambda: store.put(name, data, mode="create"))
+        except _RequestFailed as failure:
+            # Some providers report an existing object with 409, which S3 itself uses for other conflicts.
+            if failure.error.status in (304, 412) or (failure.error.status == 409 and self._exists(name)):
+                return False
+            raise
+        return True
+
+    def _exists(self, name: str) -> bool:
+        with suppress(FileNotFoundError):
+            self._request(lambda: self._store.head(name))
             return True
         return False
 
     def read(self, name: str) -> bytes:
         """See `Objects`."""
-        with self._translated():
-            return bytes(self._store.get(name).bytes())
+        return self._request(lambda: bytes(self._store.get(name).bytes()))
 
     def names(self, folder: str) -> list[str]:
         """See `Objects`."""
-        with self._translated():
-            return [one["path"].removeprefix(f"{folder}/") for one in self._store.list(folder).collect()]
+        found = self._request(lambda: self._store.list(folder).collect())
+        return [one["path"].removeprefix(f"{folder}/") for one in found]
 
     def delete(self, name: str) -> None:
         """See `Objects`."""
-        with self._translated(), suppress(FileNotFoundError):
-            self._store.delete(name)
+        with suppress(FileNotFoundError):
+            self._request(lambda: self._store.delete(name))
 
 
 def _profile() -> dict[str, str]:

@@ -1,0 +1,75 @@
+"""What the errors of S3 mean for a request.
+
+The client, obstore, repeats requests after the statuses 408, 429 and 5xx. It sorts all other errors by their status
+alone, so a conflict that passes looks like an existing object, and a missing bucket like a missing object. The code in
+the body of the response tells them apart, and obstore shows that only in the text of its exception.
+
+Source: "Error responses" and "PutObject" in the API reference of Amazon S3.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+# The request had no effect, and the same request may succeed.
+_TEMPORARY_CODES: Final = (
+    # The body was damaged or cut off on its way.
+    *("BadDigest", "XAmzContentSHA256Mismatch", "XAmzContentChecksumMismatch", "IncompleteBody", "RequestTimeout"),
+    # Another request for this object was in progress, and may still fail.
+    *("ConditionalRequestConflict", "OperationAborted"),
+    # The first has the status 400. A deletion reports the others in a response with the status 200.
+    *("KMS.ThrottlingException", "ThrottlingException", "InternalError", "ServiceUnavailable", "SlowDown"),
+)
+_LOGIN: Final = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+_TOKEN: Final = "Renew the temporary login and its AWS_SESSION_TOKEN"
+_REGION: Final = "Set AWS_REGION to the region of the bucket"
+_REMEDIES: Final = {
+    "AccessDenied": "Give this login the rights in docs/operations/backup-storage.md",
+    "AuthorizationHeaderMalformed": _REGION,
+    "ExpiredToken": _TOKEN,
+    "IllegalLocationConstraintException": _REGION,
+    "InvalidAccessKeyId": _LOGIN,
+    "InvalidDigest": "Check for a proxy that changes the headers of requests",
+    "InvalidToken": _TOKEN,
+    "NoSuchBucket": "Create the bucket, or correct its name",
+    "PermanentRedirect": _REGION,
+    "RequestTimeTooSkewed": "Correct the clock of this machine",
+    "SignatureDoesNotMatch": _LOGIN,
+    "TokenRefreshRequired": _TOKEN,
+}
+_STATUS: Final = re.compile(r"status code: (\d{3})")
+_CODE: Final = re.compile(r"<Code>([\w.]+)</Code>|\(code: ([\w.]+)\)")
+
+
+@dataclass(frozen=True)
+class S3Error:
+    """An exception of obstore, taken apart."""
+
+    text: str
+    # 0 and "" if there is no response, or it does not say.
+    status: int
+    code: str
+
+    @classmethod
+    def parse(cls, exception: Exception) -> "S3Error":
+        """Read the text of an exception."""
+        text = " ".join(str(exception).partition("Debug source")[0].split())
+        status, code = _STATUS.search(text), _CODE.search(text)
+        return cls(text, int(status[1]) if status else 0, (code[1] or code[2]) if code else "")
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether to repeat the request. That is also safe after a broken connection, because no upload overwrites."""
+        return self.code in _TEMPORARY_CODES or (not self.status and "error sending request" in self.text)
+
+    @property
+    def may_refuse_checksum(self) -> bool:
+        """Whether the provider may lack checksums. Such providers answer with various codes, or with none."""
+        return self.status in (400, 501) and not self.is_temporary and self.code not in _REMEDIES
+
+    @property
+    def advice(self) -> str:
+        """The error, and what to do about it."""
+        if self.code in _TEMPORARY_CODES:
+            return f"{self.text}. The request was repeated without success"
+        return f"{self.text}. {_REMEDIES.get(self.code, 'Check the bucket and the AWS_* variables')}"
