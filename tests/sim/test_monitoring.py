@@ -18,6 +18,7 @@ from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.show.stage import outcome
 from quorate.server import Keyspace
+from quorate.server.problems import severity_of
 from quorate.sim import World, make_env
 
 ROOT = Path(__file__).parents[2]
@@ -120,7 +121,8 @@ def test_an_outage_shows_in_the_slow_log_and_the_alerts(seen):
     for entry, stage in zip(seen["slow"], (b"quorum", b"queue", b"failed"), strict=True):
         assert re.search(stage + rb" 15\d\d\.\d ms", entry[3][1])
     alerts = json.loads(seen["/overview", b""][2])["alerts"]
-    assert (seen["no alerts"], {alert[0] for alert in alerts}) == ([], {"QuorateNoLeader", "QuoratePeerUnreachable"})
+    names = {alert[0].removeprefix("Quorate") for alert in alerts}
+    assert (seen["no alerts"], names) == ([], {"NoLeader", "PeerUnreachable", "FastErrorBurn", "SlowRequests"})
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/overview"])
@@ -144,6 +146,7 @@ def test_every_alert_has_its_section_and_one_severity():
         assert (
             f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/operations/runbook.md").read_text()
         )
-    source = "".join((ROOT / f"src/quorate/server/{name}.py").read_text() for name in ("monitor", "deadlines"))
+        assert severity_of(name) == rule["labels"]["severity"]
+    source = (ROOT / "src/quorate/server/deadlines.py").read_text()
     for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', source):
         assert alerts[name]["labels"]["severity"] == severity

@@ -10,6 +10,7 @@ from rich.table import Column, Table
 from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients, is_wrong_login
 from quorate.cli.console import Console
 from quorate.cli.output import echo
+from quorate.cli.problems import cluster_ids, find_problems, line_of
 from quorate.kernel.errors import IndefiniteError, Refused, Unreachable
 
 ASK_TIMEOUT_S = 10.0
@@ -48,8 +49,11 @@ def up(
 
 
 @for_clients
-def status(access: Access) -> None:
-    """Show role, leader, indexes, peers, version and format of each given node (exit status 1: one does not answer)."""
+def status(
+    access: Access,
+    check: Annotated[bool, typer.Option("--check", help="Exit with status 1 for any problem.")] = False,
+) -> None:
+    """Show role, leader, peers, version and problems of each given node (exit status 1: one does not answer)."""
     console = Console()
     table = Table("node", "role", "term", "leader", "commit", "applied", "keys", "peers", box=None, pad_edge=False)
     infos, silent = _ask_each(access)
@@ -75,30 +79,22 @@ def status(access: Access) -> None:
             line = f"failed runs of workflows: {failed_count:,}; see `quorate workflows list --status failed`"
             console.print(line, highlight=False, soft_wrap=True)
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
-        problems = dict.fromkeys(one for info in infos for one in info.get("backup_problems", ()))
-        for line in filter(None, (newest.get("backups"), *problems)):
-            console.print(f"backups: {line}", highlight=False, soft_wrap=True)
+        if newest.get("backups"):
+            console.print(f"backups: {newest['backups']}", highlight=False, soft_wrap=True)
     for info in infos:
-        kinds = ("ailments", "repairs", "failures", "recent_failures", "clock_problems", "deadlines", "tickets")
-        for problem in (one for kind in (*kinds, "login_problems", "overruled_settings") for one in info.get(kind, ())):
-            console.print(f"node {info['node']}: {problem}", highlight=False, soft_wrap=True)
         if port := info.get("postgresql_address"):
             line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"
             console.print(f"node {info['node']}: {line}", highlight=False, soft_wrap=True)
-        for one in info.get("long_commands", ()):
-            line = f"{one['name']} has been running in group {one['group']} for {one['age_s']} s"
-            line += f"; waiting requests: {one['waiting_count']}. To end it, run `quorate cluster kill-command`"
-            console.print(f"node {info['node']}: {line}", highlight=False, soft_wrap=True)
+    problems = find_problems(infos, silent_count=len(silent))
+    for problem in problems:
+        console.print(line_of(problem), highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
     for line in silent:
         Console(stderr=True).print(line, highlight=False, soft_wrap=True)
     is_split = any(info["counters"].get("history_is_split") for info in infos)
-    cluster_ids = {info["node"]: info["cluster_id"] for info in infos if info.get("cluster_id")}
-    if len(set(cluster_ids.values())) > 1:
-        is_split = True
-        listed = ", ".join(f"node {node} to {cluster_id}" for node, cluster_id in cluster_ids.items())
-        console.print(f"these nodes belong to different clusters: {listed}", highlight=False, soft_wrap=True)
-    raise typer.Exit(1 if silent or is_split else 0)
+    is_split = is_split or len(set(cluster_ids(infos).values())) > 1
+    fails_check = check and any(not problem.is_note for problem in problems)
+    raise typer.Exit(1 if silent or is_split or fails_check else 0)
 
 
 def _ask_each(access: Access) -> tuple[list[dict[str, Any]], list[str]]:
@@ -108,7 +104,7 @@ def _ask_each(access: Access) -> tuple[list[dict[str, Any]], list[str]]:
     refusal: Refused | None = None
     for address in access.at.split(","):
         try:
-            infos.append(json.loads(access._replace(at=address).ask(b"STATUS", timeout=2.0)))
+            infos.append(_ask_status(access._replace(at=address)))
         except (Unreachable, IndefiniteError) as cause:
             silent.append(f"{address}: {cause}")
         except Refused as cause:
@@ -119,6 +115,15 @@ def _ask_each(access: Access) -> tuple[list[dict[str, Any]], list[str]]:
     if refusal is not None and not infos:
         raise refusal
     return infos, silent
+
+
+def _ask_status(access: Access) -> Any:
+    try:
+        return json.loads(access.ask(b"STATUS", b"PROBLEMS", timeout=2.0))
+    except Refused as cause:
+        if "wrong number of arguments" not in str(cause):
+            raise
+    return json.loads(access.ask(b"STATUS", timeout=2.0))  # a node before 0.5.0
 
 
 def _versions(infos: list[dict[str, Any]]) -> str:

@@ -513,8 +513,8 @@ class RemoteExecutor:
 
     async def admin(self, args: list[bytes]) -> Any:
         """Send an administrative command once, to the leader if it needs the leader, else to any node."""
-        if args in ([b"STATUS"], [b"KEYSPACES"]):  # read-only, so they can be retried on another node
-            return await self._read([b"QUORATE." + args[0]])
+        if args[0] == b"STATUS" or args == [b"KEYSPACES"]:  # read-only, so they can be retried on another node
+            return await self._read([b"QUORATE." + args[0], *args[1:]])
         if args[0] == b"KEEP":
             if self._renew_late is None:
                 from quorate.client.late_renewals import LateRenewals  # most programs never need it

@@ -79,6 +79,18 @@ class LongCommandInfo(msgspec.Struct):
     waiting_count: int
 
 
+class Problem(msgspec.Struct, frozen=True):
+    """Something that an operator should know; see `server/problems.py`."""
+
+    text: str
+    # The rule of `monitoring/alerts.yml`, and so the section of the runbook; empty if there is none.
+    alert: str = ""
+    # Whether all nodes report it alike, so that it is shown once.
+    is_of_cluster: bool = False
+    # Whether it needs no action, for example because it is over. A note does not fail `quorate status --check`.
+    is_note: bool = False
+
+
 class NodeInfo(msgspec.Struct, kw_only=True):
     """The status of a node, as shown by INFO and `quorate status`."""
 

@@ -1,16 +1,17 @@
-"""History: the main figures of a node over the last hour, for the console and for incident files."""
+"""History: the main figures of a node over the last hour, for its problems, the console and incident files."""
 
 from bisect import bisect_left
 from collections import Counter, deque
+from collections.abc import Callable, Mapping
 from itertools import accumulate
 from typing import Final
 
 from quorate.doors.http import REQUEST_KINDS, Sample
 from quorate.kernel import MILLISECOND, seconds
-from quorate.replication import BUCKETS_NS
+from quorate.replication import BUCKETS_NS, last_admission
 from quorate.server.node import Node
 
-_INTERVAL: Final = seconds(2)
+SAMPLE_INTERVAL_S: Final = 2
 _SAMPLE_COUNT_MAX: Final = 1_800
 
 
@@ -25,24 +26,56 @@ def request_totals(node: Node) -> Counter[str]:
     return totals
 
 
-class History:
-    """Takes a sample every two seconds, from `start` until the node stops."""
+def leader_change_count(node: Node) -> int:
+    """Return how many new leaders a node has seen in all shared groups."""
+    return sum(replica.news.leader_change_count for replica in node.replicas.values())
 
-    def __init__(self, node: Node) -> None:
+
+class History:
+    """Takes a sample every two seconds, from `start` until the node stops.
+
+    Args:
+        node: The node, not started yet.
+        port_events: Returns the counters of the ports whose increases go into `Sample.events`.
+    """
+
+    def __init__(self, node: Node, port_events: Callable[[], Mapping[str, int]]) -> None:
         self.samples: deque[Sample] = deque(maxlen=_SAMPLE_COUNT_MAX)
         self._node = node
+        self._port_events = port_events
+        self._due_at = 0
         # As of the previous sample.
         self._totals: Counter[str] = Counter()
+        self._event_totals: Counter[str] = Counter()
         self._buckets: dict[tuple[str, ...], list[int]] = {}
 
     def start(self) -> None:
         """Take a sample, and plan the next ones."""
-        self._sample()
-        self._node.env.background.every(self._node.env.clock, _INTERVAL, self._sample, "sample the metrics")
+        self._event_totals = self._count_events()
+        self._due_at = self._node.env.clock.now()
+        self._look()
+        if self._node.has_restarted:
+            self.samples[0].events["restarts"] = 1
+        self._node.on_look.append(self._look)
+
+    def _look(self) -> None:
+        if (now := self._node.env.clock.now()) >= self._due_at:
+            interval = seconds(SAMPLE_INTERVAL_S)
+            self._due_at = now + interval - (now - self._due_at) % interval
+            self._sample()
+
+    def _count_events(self) -> Counter[str]:
+        node = self._node
+        totals = Counter(self._port_events())
+        totals["leader_changes"] = leader_change_count(node)
+        totals["clock_jumps"] = node.time.clock.jump_count
+        totals["last_admission"] = last_admission(node.links.admissions)
+        return totals
 
     def _sample(self) -> None:
         node = self._node
         before, self._totals = self._totals, request_totals(node)
+        events_before, self._event_totals = self._event_totals, self._count_events()
         sample = Sample(
             time_ms=node.env.clock.wall_ns() // MILLISECOND,
             request_count=self._totals["requests"] - before["requests"],
@@ -51,6 +84,7 @@ class History:
             request_ns=self._percentile(REQUEST_KINDS),
             sync_ns=self._percentile(("sync",)),
             free_bytes=node.context.space.free_bytes,
+            events=dict(self._event_totals - events_before),
         )
         self.samples.append(sample)
 

@@ -8,24 +8,23 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.backend import Problem
 from quorate.doors.http import GroupRow, Overview, RangeRow, render_metrics
 from quorate.kernel import MILLISECOND
-from quorate.server.backup_writer import FORKED
 from quorate.server.config import Config
-from quorate.server.deadlines import deadline_alerts
+from quorate.server.deleting_settings import overruled_settings
 from quorate.server.drills import Drills
 from quorate.server.event_log import recent_events
-from quorate.server.history import History, request_totals
+from quorate.server.history import History, leader_change_count, request_totals
 from quorate.server.node import Node
+from quorate.server.problems import problems_of, severity_of
 from quorate.server.queue_census import WORKFLOW, QueueCensus
 from quorate.server.raft_recovery import BACKUP_TIMES
 from quorate.store import tenure_counts
 
 _RANGE_COUNT_MAX: Final = 50
 _SLOW_COUNT_MAX: Final = 128
-_UNAPPLIED_COUNT_MAX: Final = 10_000
 _SHOWN_SAMPLE_COUNT: Final = 61
-_JUDGED_SAMPLE_COUNT: Final = 5
 _NAMED_COUNT_MAX: Final = 100
 _SEVERITIES: Final = ("page", "ticket", "info")
 # Listed one by one, so that a new setting with a secret is not reported by default.
@@ -55,7 +54,7 @@ def overview_of(
         **request_totals(node),
         **(node.sql.numbers() if node.sql else {}),
         "drill_remaining_seconds": drills.remaining_s,
-        "leader_changes": sum(replica.news.leader_change_count for replica in node.replicas.values()),
+        "leader_changes": leader_change_count(node),
         "slow_batches": node.timings.slow_count,
         "state_bytes": sum(part.base.usage.used_bytes for part in node.parts.values()),
         "start_time_ms": node.started_ms,
@@ -71,8 +70,10 @@ def overview_of(
             named["*"] = _summed(map(named.pop, rest))
         return named if has_names or not named else {"*": _summed(named.values())}
 
+    info = node.info()
+    info.overruled_settings = list(overruled_settings(node.context, node.first.configuration.voters))
     overview = Overview(
-        node.info(),
+        info,
         numbers | totals,
         cluster=node.config.cluster,
         samples=list(history.samples)[-_SHOWN_SAMPLE_COUNT:],
@@ -90,7 +91,8 @@ def overview_of(
     for group in groups:
         members, unapplied_count = group.configuration, max(0, group.commit_index - group.state.applied_index)
         overview.groups.append(GroupRow(group.group, group.leader, members.voters, members.learners, unapplied_count))
-    overview.alerts = sorted((*_alerts(overview), *_trends(overview)), key=lambda one: _SEVERITIES.index(one[1]))
+    overview.problems = problems_of(overview, list(history.samples), dict(queues))
+    overview.alerts = _alerts(overview.problems)
     return overview
 
 
@@ -119,58 +121,12 @@ def _ranges(node: Node) -> Iterator[RangeRow]:
             yield RangeRow(name, str(one.id), one.leader, one.voters, one.size_bytes, one.requests_per_s)
 
 
-def _alerts(overview: Overview) -> Iterator[tuple[str, str, str]]:
-    """Yield the alerts of `monitoring/alerts.yml` that one node can evaluate without a history."""
-    info = overview.node
-    if info.role != "learner" and any(group.leader is None for group in overview.groups):  # edge nodes have no leader
-        yield "QuorateNoLeader", "page", f"This node knows no leader: {info.why_no_leader or 'in one of its groups'}."
-    if info.counters["disk_is_full"]:
-        yield "QuorateDiskFull", "page", "This node cannot append to its log."
-    elif info.counters["disk_is_short"]:
-        yield "QuorateDiskShort", "ticket", "The disk of this node is short of space."
-    if info.counters.get("history_is_split"):
-        yield "QuorateHistorySplit", "page", "The cluster has two committed histories; `quorate status` shows both."
-    if info.counters.get("data_is_damaged") or info.counters.get("is_rejoining"):
-        yield "QuorateDataDamaged", "ticket", "Data is lost or damaged; `quorate status` shows the repair."
-    if info.counters.get("disk_is_slow"):
-        yield "QuorateSlowDisk", "ticket", "The disk of this node is slow or hangs."
-    for problem in (*info.failures, *info.recent_failures):
-        yield "QuorateBackgroundFailure", "ticket", f"On this node, {problem}."
-    for problem in info.backup_problems:
-        alert = "QuorateBackupForked" if problem.startswith(FORKED) else "QuorateBackupStale"
-        yield alert, "ticket", f"Backups: {problem}."
-    for problem in info.clock_problems:
-        yield "QuorateClockWrong", "ticket", f"On this node, {problem}."
-    for problem in info.login_problems:
-        yield "QuorateLoginsDiffer", "ticket", f"Node {info.node}: {problem}."
-    for peer in info.peers:
-        if not peer.reachable:
-            yield "QuoratePeerUnreachable", "ticket", f"Node {peer.node} does not respond."
-    for node in info.behind:
-        yield "QuorateReplicaBehind", "ticket", f"Node {node} is not in sync, so it cannot take over."
-    numbers = info.counters | overview.numbers
-    yield from deadline_alerts(numbers, overview.time_ms / 1_000)
-    if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
-        yield "QuorateSqlBlocked", "ticket", f"SQL transactions wait for one that has been open for {age_s:.0f} s."
-    if (age_s := numbers.get("oldest_ticket_ms", 0) / 1_000) > 60:
-        yield "QuorateTicketsWaiting", "ticket", f"A ticket in PostgreSQL has waited for {age_s:.0f} s."
-    if overview.drill:
-        yield "QuorateDrill", "info", f"{overview.drill} ends in {overview.numbers['drill_remaining_seconds']} s."
-    if any(group.unapplied_count > _UNAPPLIED_COUNT_MAX for group in overview.groups):
-        yield "QuorateApplyLag", "ticket", "This node is far behind its log."
-    if failed_count := sum(counts["failed"] for counts in (*overview.queues.values(), *overview.workflows.values())):
-        yield "QuorateDeadLetters", "info", f"Jobs that have used all their attempts: {failed_count:,}."
-    if paused_count := sum(counts["paused"] for counts in overview.workflows.values()):
-        yield "QuorateRunsPaused", "ticket", f"Runs of workflows that wait for a person: {paused_count:,}."
-
-
-def _trends(overview: Overview) -> Iterator[tuple[str, str, str]]:
-    """Yield the alerts on rates. They have the thresholds of the rules, but cover only the last ten seconds."""
-    recent = overview.samples[-_JUDGED_SAMPLE_COUNT:]
-    failed_count, request_count = sum(one.failed_count for one in recent), sum(one.request_count for one in recent)
-    if failed_count > 0.0144 * request_count:
-        yield "QuorateFastErrorBurn", "page", f"{failed_count:,} of the last {request_count:,} requests failed."
-    if sum(one.request_ns > 500 * MILLISECOND for one in recent) > 1:
-        yield "QuorateSlowRequests", "ticket", "More than 1 % of requests take over 500 ms."
-    if sum(one.sync_ns > 100 * MILLISECOND for one in recent) > 1:
-        yield "QuorateSlowDisk", "ticket", "More than 1 % of log syncs take over 100 ms."
+def _alerts(problems: Iterable[Problem]) -> list[tuple[str, str, str]]:
+    """Return the alerts of the console, the most severe first."""
+    alerts = [
+        (problem.alert, severity_of(problem.alert), problem.text)
+        for problem in problems
+        # A queue has no workers during each of their restarts, and the console shows that in its table of queues.
+        if problem.alert not in ("", "QuorateQueueUnattended") and not problem.is_note
+    ]
+    return sorted(alerts, key=lambda alert: _SEVERITIES.index(alert[1]))

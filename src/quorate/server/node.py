@@ -86,6 +86,8 @@ class Node:
         self.config = config
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
+        # Whether it found a log at its start.
+        self.has_restarted = False
         self.tracer = tracer
         self._configure_tracer()
         self.timings = Timings(env.clock, tracer)
@@ -179,6 +181,7 @@ class Node:
         self.handover = Handover(context, self._parts_in_use)
         self.actions |= {b"DRAIN": self.handover.drain, b"SETTLE": self.handover.settle}
         logged = dict(context.wal.recovery.groups)  # the parts take their records away
+        self.has_restarted = bool(logged)
         for number in range(1, self.config.group_count + 1):
             group = GroupId(number)
             self.parts[group] = self.replicas[group] = self._replica_class(context, group, self._make_base(group))

@@ -15,18 +15,41 @@ from quorate.store import Command, keys_in_order, prefix_end, queue_counts, queu
 WORKFLOW: Final = "workflow."
 _FIRST_COUNT: Final = 100
 _PAGE_COUNT: Final = 200
+_RECENT_MINUTE_COUNT: Final = 60
 
 _Rows: TypeAlias = dict[str, dict[str, int]]
 
 
+class _FailedRuns:
+    """Tells the recent failures of one workflow from those that are kept for days, as `QuorateRunsFailed` does.
+
+    The stored counts do not say when a run failed. So a failure is recent for an hour after this node first counted it.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._lowest_by_minute: dict[int, int] = {}
+
+    def count_recent(self, count: int, minute: int) -> int:
+        """Take the present number of failed runs; return by how much it exceeds the lowest one of the last hour."""
+        lowest = self._lowest_by_minute
+        lowest[minute] = min(count, self._count, lowest.get(minute, count))
+        self._count = count
+        while (oldest := next(iter(lowest))) < minute - _RECENT_MINUTE_COUNT:
+            del lowest[oldest]
+        return count - min(lowest.values())
+
+
 class QueueCensus:
-    """Counts jobs by queue and state. The queue of a workflow also has its runs, as `runs_STATUS`."""
+    """Counts jobs by queue and state. The queue of a workflow also has `runs_STATUS` and `recently_failed`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._rows: _Rows = {}
         self._steps: Iterator[bool] | None = None
         self._failed_run_count = 0
+        # Only for the workflows that have failed runs.
+        self._failed_runs: dict[str, _FailedRuns] = {}
         self._recount_at: int = node.env.clock.now()
 
     def failed_run_count(self) -> int:
@@ -75,4 +98,12 @@ class QueueCensus:
                 fields: Any = replica.query(Command(0, [b"HGETALL", run_counts_key(name.removeprefix(WORKFLOW))]))
                 runs = count_runs(fields if isinstance(fields, dict) else {}, self._node.env.clock.wall_ns() / 1e9)
                 counts.update({f"runs_{status}": count for status, count in runs.items()}, paused=runs["paused"])
+                counts["recently_failed"] = self._count_recent_failures(name, runs["failed"])
         return rows
+
+    def _count_recent_failures(self, name: str, failed_count: int) -> int:
+        if not failed_count:
+            self._failed_runs.pop(name, None)
+            return 0
+        minute = self._node.env.clock.now() // seconds(60)
+        return self._failed_runs.setdefault(name, _FailedRuns()).count_recent(failed_count, minute)

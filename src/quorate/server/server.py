@@ -60,7 +60,7 @@ class Server:
         # Returns the metrics of the process, which a simulated node does not have.
         self.process_usage: Callable[[], dict[str, int | float]] = dict
         self.drills = Drills(node)
-        self.history = History(node)
+        self.history = History(node, self.users.numbers)
         self._census = QueueCensus(node)
         self.tls = tls
         # Called with the new configuration after a reload; they must not fail.
@@ -104,10 +104,13 @@ class Server:
         if config.access.trail_key:
             self.users.trail = Trail(env, config.access.trail_key.encode())
         self.users.record("start", "", "")
+        if listen.redis or listen.http:
+            self.history.start()
         if listen.redis:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
             self._resp.status = self._status
+            self._resp.problems = lambda: self.overview(has_names=False).problems
             self._resp.announced_address = lambda: config.redis.get(config.node, "")
             if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
                 old_code("resp").apply_limits(self._resp, config.limits)
@@ -139,7 +142,6 @@ class Server:
                 self._resp.other_clients = self._http.waiting
             self._http.application = Application(self.node, env, self.users)
             self._http.start_drill = self.drills.start
-            self.history.start()
             self.http_address = await self._http.start(parse_address(listen.http, "listen.http"), self.tls("http"))
 
     def _free_client_count(self) -> int:

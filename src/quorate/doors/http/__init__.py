@@ -1,7 +1,7 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
 from quorate.doors.http.framing import BoundedHttp
-from quorate.doors.http.health import probe
+from quorate.doors.http.health import health_findings, probe
 from quorate.doors.http.metrics import render_metrics
 from quorate.doors.http.overview import REQUEST_KINDS, GroupRow, LogEvent, Overview, RangeRow, Sample
 from quorate.doors.http.request import APPLICATION_PATH, HttpRequest, Refusal, RequestReader
@@ -23,6 +23,7 @@ __all__ = [
     "Refusal",
     "RequestReader",
     "Sample",
+    "health_findings",
     "probe",
     "render_metrics",
 ]

@@ -7,13 +7,16 @@ timeout, which is longer than a load balancer waits. Both take the ailments of t
 has probes of its own (`doors/etcd/probes.py`), because etcd's tools expect its checks, options and texts.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Final
 
+from quorate.common.backend import Problem
 from quorate.store import NodeInfo
 
 _LAG_COUNT_MAX: Final = 10_000
 """A node that is more entries behind is not ready."""
+_STOPPED: Final = "this node has stopped; its log has the reason"
 
 
 def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
@@ -22,7 +25,8 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
     if path == "/live":  # never depends on peers: restarting a node does not restore a quorum
         problem = None
     elif path == "/health":
-        problem, risks = "; ".join(info.failures + info.ailments) or _health_problem(info), "; ".join(_risks(info))
+        problem = _joined(_faults(info)) or _joined(islice(_obstacles(info), 1))
+        risks = _joined(_risks(info))
         fine += risks and f", but {risks}"
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
@@ -37,25 +41,52 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
     else:
         return None
     if info.has_stopped:
-        problem = "this node has stopped; its log has the reason"
+        problem = _STOPPED
     return (503, problem) if problem else (200, fine)
 
 
-def _risks(info: NodeInfo) -> Iterator[str]:
+def health_findings(info: NodeInfo) -> list[Problem]:
+    """Return all that `/health` can say. The probe itself gives only the first kind of reason that it finds."""
+    stopped = [Problem(_STOPPED)] if info.has_stopped else []
+    return [*stopped, *_faults(info), *_obstacles(info), *_risks(info)]
+
+
+def _joined(problems: Iterable[Problem]) -> str:
+    return "; ".join(problem.text for problem in problems)
+
+
+def _faults(info: NodeInfo) -> Iterator[Problem]:
+    """Yield what is broken on the node itself."""
+    for text in info.failures:
+        yield Problem(text, "QuorateBackgroundFailure")
+    yield from map(Problem, info.ailments)
+
+
+def _obstacles(info: NodeInfo) -> Iterator[Problem]:
+    """Yield why a node cannot do the work of its role."""
+    refusal = None if info.role == "witness" else info.write_refusal  # a witness always refuses writes
+    if info.counters.get("disk_is_full") and not refusal:
+        yield Problem("no space is left on this node's disk", "QuorateDiskFull")
+    if info.role != "edge" and (text := quorum_problem(info)):
+        yield Problem(text, "QuorateNoLeader")
+    if refusal:
+        yield Problem(refusal, "" if info.has_stopped else "QuorateDiskFull")
+
+
+def _risks(info: NodeInfo) -> Iterator[Problem]:
+    """Yield what does not keep a node from working."""
     if info.counters.get("disk_is_short"):
-        yield "the disk is short of space"
-    yield from info.repairs
-    yield from info.clock_problems
-    yield from info.recent_failures
-    yield from (f"node {peer.node} is not reachable" for peer in info.peers if not peer.reachable)
-    yield from (f"node {node} is not in sync, so it cannot take over" for node in info.behind)
-
-
-def _health_problem(info: NodeInfo) -> str | None:
-    """Return why a node cannot do the work of its role, or None if it can."""
-    if info.role == "witness":
-        return "no space is left on this node's disk" if info.counters.get("disk_is_full") else quorum_problem(info)
-    return info.write_refusal if info.role == "edge" else quorum_problem(info) or info.write_refusal
+        yield Problem("the disk is short of space", "QuorateDiskShort")
+    yield from map(Problem, info.repairs)
+    for text in info.clock_problems:
+        yield Problem(text, "QuorateClockWrong")
+    for text in info.recent_failures:
+        yield Problem(text, "QuorateBackgroundFailure")
+    for peer in info.peers:
+        if not peer.reachable:
+            yield Problem(f"node {peer.node} is not reachable", "QuoratePeerUnreachable")
+    for node in info.behind:
+        yield Problem(f"node {node} is not in sync, so it cannot take over", "QuorateReplicaBehind")
 
 
 def _problem(info: NodeInfo) -> str | None:

@@ -4,6 +4,7 @@ from typing import Final
 
 import msgspec
 
+from quorate.common.backend import Problem
 from quorate.kernel import NodeId
 from quorate.replication import BUCKETS_NS, Histogram, SlowBatch
 from quorate.store import NodeInfo
@@ -23,6 +24,8 @@ class Sample(msgspec.Struct):
     request_ns: int
     sync_ns: int
     free_bytes: int
+    # How often rare things happened, such as "leader_changes"; without those that did not.
+    events: dict[str, int] = {}
 
 
 class LogEvent(msgspec.Struct):
@@ -75,7 +78,8 @@ class Overview(msgspec.Struct):
     histograms: list[tuple[str, str, Histogram]] = []
     buckets_ns: tuple[int, ...] = BUCKETS_NS
     slow: list[SlowBatch] = []
-    # Name, severity and summary of the alerts whose condition holds now.
+    problems: list[Problem] = []
+    # Name, severity and text of those problems that the console shows as alerts.
     alerts: list[tuple[str, str, str]] = []
     # If false, each table below has at most one row, "*", with the sums, and there are no events.
     has_names: bool = False

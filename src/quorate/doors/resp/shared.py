@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sized
 from typing import Final, Generic, Protocol, TypeVar, cast
 
+from quorate.common.backend import Problem
 from quorate.doors.access import Users, configured_users
 from quorate.doors.resp.accounts import AccountHolder, Accounts
 from quorate.doors.resp.blocking import Blocking
@@ -65,6 +66,8 @@ class SharedState(Generic[C]):
         self.tracer: Tracer | None = None
         # Returns the reply to QUORATE.STATUS, which may cost more than the facts that each login needs.
         self.status = backend.info
+        # Returns what QUORATE.STATUS PROBLEMS adds. It costs as much as the metrics, so clients do not ask for it.
+        self.problems: Callable[[], list[Problem]] = list
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
         self.is_witness: Callable[[], bool] = lambda: False

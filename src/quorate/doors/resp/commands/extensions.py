@@ -141,9 +141,14 @@ def _unwatch(connection: Connection, args: list[bytes]) -> DoorReply:
     return OK
 
 
-@door_command("QUORATE.STATUS", 1, "Returns the status of this node and its peers as JSON.", "fast loading stale")
-def _status(connection: Connection, _args: list[bytes]) -> DoorReply:
-    return msgspec.json.encode(connection.server.status())
+@door_command("QUORATE.STATUS", -1, "Returns the status of this node and its peers as JSON.", "fast loading stale")
+def _status(connection: Connection, args: list[bytes]) -> DoorReply:
+    server = connection.server
+    if len(args) == 1:
+        return msgspec.json.encode(server.status())
+    if len(args) > 2 or args[1].upper() != b"PROBLEMS":
+        return ReplyError("ERR", "syntax error; expected QUORATE.STATUS [PROBLEMS]")
+    return msgspec.json.encode(msgspec.structs.asdict(server.status()) | {"problems": server.problems()})
 
 
 @door_command(

@@ -1,0 +1,36 @@
+"""A node tells its problems on the Redis port, also without an HTTP port or a leader."""
+
+import json
+
+import pytest
+
+from quorate.kernel.errors import Refused
+from tests.sim.healing.bed import running
+
+pytestmark = pytest.mark.slow
+
+
+def alerts(bed, node):
+    problems = json.loads(bed.ask(node, "QUORATE.STATUS", "problems"))["problems"]
+    return {problem["alert"].removeprefix("Quorate") for problem in problems}
+
+
+def test_problems_come_and_go():
+    with running(keyspaces={}, group_count=1) as bed:
+        assert alerts(bed, 1) == set()
+        for node in (2, 3):
+            bed.host_of(node).power_cut()
+        bed.wait(3)
+        assert alerts(bed, 1) == {"NoLeader", "PeerUnreachable"}
+        for node in (2, 3):
+            bed.host_of(node).restart()
+        bed.wait(3)
+        assert [alerts(bed, node) for node in (1, 2)] == [set(), {"Restarted"}]
+        assert bed.servers[2].overview(False).alerts == []
+        for _ in range(21):
+            with pytest.raises(Refused):
+                bed.ask(1, "AUTH", "admin", "guess")
+        bed.wait(3)
+        assert alerts(bed, 1) == {"AccessDenied"}
+        with pytest.raises(Refused, match="syntax"):
+            bed.ask(1, "QUORATE.STATUS", "other")

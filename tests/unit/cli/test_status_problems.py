@@ -1,0 +1,214 @@
+"""`quorate status` has words for every alert and every finding of `/health`, also for nodes of earlier releases."""
+
+import json
+import re
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from quorate.cli.access import Access
+from quorate.cli.app import app
+from quorate.cli.problems import find_problems
+from quorate.common.backend import NodeInfo, PeerInfo
+from quorate.doors.http import GroupRow, Overview, Sample, probe
+from quorate.kernel.errors import Refused, Unreachable
+from quorate.server.backup_writer import FORKED
+from quorate.server.problems import problems_of
+from quorate.server.queue_census import _FailedRuns
+
+ALERTS = re.findall(r"alert: Quorate(\w+)", (Path(__file__).parents[3] / "monitoring/alerts.yml").read_text())
+NOW_S, DAY_S = int(time.time()), 86_400
+PEER = PeerInfo(node=2, address="", reachable=True, match_index=5)
+AWAY = msgspec.structs.replace(PEER, reachable=False)
+
+
+def info_of(**fields):
+    plain = {"node": 1, "role": "leader", "leader": 1, "leader_address": None, "term": 1, "peers": [PEER]}
+    return NodeInfo(**plain | {"commit_index": 5, "applied_index": 5, "counters": {}, "version": "9"} | fields)
+
+
+def history(count=1, *, falling_bytes=0, **fields):
+    quiet = dict.fromkeys(("time_ms", "request_count", "failed_count", "pending_count", "request_ns", "sync_ns"), 0)
+    return [Sample(**quiet | fields, free_bytes=10**9 - falling_bytes * step) for step in range(count)]
+
+
+def status(*, numbers=None, samples=(), queue=None, groups=(), drill=None, **fields):
+    """Return the reply of a node of this release."""
+    overview = Overview(info_of(**fields), numbers or {}, time_ms=NOW_S * 1_000, groups=list(groups), drill=drill)
+    queues = {"private": {"ready": 0, "workers": 0, "failed": 0} | (queue or {})}
+    problems = problems_of(overview, samples, queues)
+    return json.loads(msgspec.json.encode(msgspec.structs.asdict(overview.node) | {"problems": problems}))
+
+
+def events(**counts):
+    return status(samples=history(events=counts))
+
+
+def ago(span_s, *names):
+    return status(numbers={f"{name}_time_ms": (NOW_S - span_s) * 1_000 for name in names})
+
+
+def expiry(name, day_count):
+    return status(numbers={f"{name}_expiry_time_seconds": NOW_S + day_count * DAY_S})
+
+
+# Alert, words, and the replies of the nodes; None for one that is down.
+CASES = [
+    ("NoLeader", "no leader is known", [status(leader=None, role="candidate")]),
+    ("NoLeader", "no leader of group 2", [status(groups=[GroupRow(2, None, (), (), 0)])]),
+    ("MajorityDown", "no status from 1 of the 2", [status(), None]),
+    ("ScrapeFailed", "no status from 1 of the 3", [status(), status(), None]),
+    ("FastErrorBurn", "2 of the last 100", [status(samples=history(request_count=100, failed_count=2))]),
+    (
+        "SlowErrorBurn",
+        "600 of 300,000 requests",
+        [status(numbers={"requests_failed": 600}, samples=history(300, request_count=1_000, failed_count=2))],
+    ),
+    ("DiskFull", "no space", [status(counters={"disk_is_full": 1})]),
+    ("DiskFull", "most disks are short", [status(write_refusal="most disks are short")]),
+    ("DiskShort", "short of space", [status(counters={"disk_is_short": 1})]),
+    ("DiskShort", "full within a day", [status(samples=history(1_800, falling_bytes=30_000))]),
+    ("HistorySplit", "two committed histories", [status(counters={"history_is_split": 1})]),
+    ("CertificateCritical", "within two days", [expiry("certificate", 1)]),
+    ("CertificateExpiring", "in 9 days", [expiry("certificate", 9)]),
+    ("RevocationListExpiring", "revocation list", [expiry("revocation_list", 1)]),
+    ("PeerUnreachable", "node 2 is not reachable", [status(peers=[AWAY])]),
+    ("DataDamaged", "lost or damaged", [status(counters={"is_rejoining": 1})]),
+    ("DataDamaged", "has lost its data", [events(last_admission=1)]),
+    ("BackgroundFailure", "the timer fails", [status(failures=["the timer fails"])]),
+    ("ClockWrong", "9 s ahead", [status(clock_problems=["9 s ahead"])]),
+    ("ClockWrong", "has jumped", [events(clock_jumps=1)]),
+    ("LeaderFlapping", "changed 5 times", [events(leader_changes=5)]),
+    ("SlowRequests", "over 500 ms", [status(samples=history(2, request_ns=10**9))]),
+    ("SlowDisk", "over 100 ms", [status(samples=history(2, sync_ns=10**9))]),
+    ("SlowDisk", "slow or hang", [status(counters={"disk_is_slow": 1})]),
+    ("ApplyLag", "10,001 entries behind", [status(commit_index=10_006, peers=[])]),
+    ("ReplicaBehind", "node 2 is not in sync", [status(behind=(2,))]),
+    ("ReplicaBehind", "node 2 lacks 10,001", [status(commit_index=10_006, applied_index=10_006)]),
+    ("QueueUnattended", "no workers: 1", [status(queue={"ready": 7})]),
+    ("MixedVersions", "different versions", [status(), status(version="8")]),
+    ("UpgradeNotFinalized", "rollout finalize", [status(format=4, format_max=5)]),
+    ("AccessDenied", "21 logins have failed", [events(failed_logins=21)]),
+    ("AccessDenied", "21 requests were denied", [events(requests_denied_total=21)]),
+    ("LoginsDiffer", "lost its password", [status(login_problems=["it has lost its password"])]),
+    ("TrailIncomplete", "lost 3 security events", [events(trail_lost_total=3)]),
+    ("QuotaNearlyUsed", "used to 95 %", [status(counters={"quota_used_percent": 95})]),
+    ("ConnectionsNearlyUsed", "90 % of the connections", [status(counters={"connections_used_percent": 90})]),
+    ("ReloadFailed", "refused a new configuration", [status(numbers={"config_reload_failed": 1})]),
+    ("BackupForked", f"backups: {FORKED}", [status(backup_problems=[FORKED])]),
+    ("BackupStale", "27 hours old", [ago(27 * 3_600, "backup")]),
+    ("BackupStale", "archived for 16 minutes", [ago(16 * 60, "backup_log")]),
+    ("RestoreUntested", "nine days", [ago(10 * DAY_S, "restore_test")]),
+    ("RestoreUntested", "in the future", [ago(-DAY_S, "restore_test")]),
+    ("RunsPaused", "wait for a person: 2", [status(queue={"runs_paused": 2})]),
+    ("RunsFailed", "failed recently: 2", [status(queue={"recently_failed": 2})]),
+    ("TicketsWaiting", "has waited", [status(tickets=["has waited"], counters={"oldest_ticket_ms": 61_000})]),
+    ("SqlBlocked", "open for 31 s", [status(numbers={"sql_oldest_blocker_ms": 31_000})]),
+    ("Drill", "isolate ends in 9 s", [status(drill="isolate", numbers={"drill_remaining_seconds": 9})]),
+    ("DeadLetters", "all their attempts: 4", [status(queue={"failed": 4})]),
+    ("Restarted", "has restarted", [events(restarts=1)]),
+]
+
+
+def problems_in(replies):
+    return find_problems([reply for reply in replies if reply], silent_count=replies.count(None))
+
+
+def test_every_alert_has_words():
+    """A new rule needs its condition in `server/problems.py` or `cli/problems.py`, and a case here."""
+    assert {alert for alert, _words, _replies in CASES} == set(ALERTS)
+
+
+@pytest.mark.parametrize(("alert", "words", "replies"), CASES, ids=[case[0] for case in CASES])
+def test_the_condition_of_an_alert_gives_one_problem(alert, words, replies):
+    (problem,) = problems_in(replies)
+    assert problem.alert == f"Quorate{alert}"
+    assert words in problem.text
+    assert "private" not in problem.text
+
+
+def test_what_stays_within_the_limits_of_the_rules_is_no_problem():
+    for reply in (
+        status(queue={"ready": 7, "workers": 1, "runs_failed": 3}),
+        status(role="witness", write_refusal="a witness serves no clients"),
+        status(role="edge", leader=None, groups=[GroupRow(1, None, (), (), 0)]),
+        status(samples=history(1_800, falling_bytes=10_000)),
+        status(samples=history(60, falling_bytes=10**7)),
+        status(samples=history(events={"leader_changes": 9}) + history(450)),
+        events(leader_changes=4, failed_logins=20),
+        ago(25 * 3_600, "backup", "restore_test"),
+        ago(8 * DAY_S, "backup_log"),
+    ):
+        assert problems_in([reply]) == []
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"has_stopped": True},
+        {"failures": ["one"], "ailments": ["two"]},
+        {"lacks_quorum": True, "peers": [AWAY]},
+        {"role": "follower", "leader": 2, "peers": [AWAY]},
+        {"role": "witness", "counters": {"disk_is_full": 1}},
+        {"role": "edge", "leader": None, "write_refusal": "no space"},
+        {"repairs": ["one"], "recent_failures": ["two"], "clock_problems": ["three"], "behind": (2,)},
+    ],
+)
+def test_every_finding_of_health_is_a_problem(fields):
+    _code, text = probe("/health", info_of(**fields))
+    said = "; ".join(problem.text.removeprefix("node 1: ") for problem in problems_in([status(**fields)]))
+    assert set(text.removeprefix("ok, but ").split("; ")) <= set(said.split("; "))
+
+
+def test_a_problem_of_the_cluster_is_shown_once():
+    replies = [status(node=node, queue={"failed": 1}, counters={"disk_is_short": 1}) for node in (1, 2)]
+    assert [problem.text[:6] for problem in problems_in(replies)] == ["node 1", "jobs t", "node 2"]
+
+
+def test_a_failed_run_is_recent_for_an_hour_or_until_it_is_restarted():
+    runs = _FailedRuns()
+    counts = [(2, 0), (2, 60), (2, 61), (3, 500), (3, 501), (2, 502), (3, 503)]
+    assert [runs.count_recent(count, minute) for count, minute in counts] == [2, 2, 0, 1, 1, 0, 1]
+
+
+def run_status(monkeypatch, reply, *options):
+    def ask(_access, *args, timeout):
+        if reply is None:
+            raise Unreachable("it is down")
+        if args != (b"STATUS",) and "problems" not in reply:
+            raise Refused("wrong number of arguments for 'quorate.status' command")
+        return json.dumps(reply)
+
+    monkeypatch.setattr(Access, "ask", ask)
+    return CliRunner().invoke(app, ["status", *options])
+
+
+@pytest.mark.parametrize(
+    ("reply", "exit_codes", "words"),
+    [
+        (status(), [0, 0], "leader"),
+        (events(restarts=1), [0, 0], "node 1: it has restarted"),
+        (status(write_refusal="no space"), [0, 1], "node 1: no space [QuorateDiskFull]"),
+        (status(counters={"history_is_split": 1}), [1, 1], "histories"),
+        (None, [1, 1], "it is down"),
+    ],
+)
+def test_only_check_fails_for_a_problem(monkeypatch, reply, exit_codes, words):
+    results = [run_status(monkeypatch, reply, *options) for options in ([], ["--check"])]
+    assert [result.exit_code for result in results] == exit_codes
+    assert all(words in result.output for result in results)
+
+
+def test_the_facts_of_an_earlier_release_are_judged_by_the_command(monkeypatch):
+    first = {"node": 1, "role": "candidate", "leader": None, "leader_address": None, "term": 3, "keyspaces": []}
+    first |= {"commit_index": 0, "applied_index": 0, "peers": [], "counters": {}}
+    result = run_status(monkeypatch, first, "--check")
+    assert (result.exit_code, "node 1: no leader is known" in result.output) == (1, True)
+    fourth = status(write_refusal="no space", deadlines=["A certificate expires."], restorable_ms=1)
+    del fourth["problems"]
+    result = run_status(monkeypatch, fourth)
+    assert result.exit_code == 0
+    assert all(words in result.output for words in ("no space", "A certificate expires.", "hours old"))
