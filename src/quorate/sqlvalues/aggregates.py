@@ -16,6 +16,7 @@ from quorate.sqlvalues.floats import checked, float4
 from quorate.sqlvalues.integers import RANGE_CHECKS
 from quorate.sqlvalues.intervals import Interval, interval_divide, read_interval
 from quorate.sqlvalues.signatures import IMPLEMENTATIONS, declare, function
+from quorate.sqlvalues.sizes import checked_join
 
 _EXACT_TYPES: Final = (*RANGE_CHECKS, "numeric")
 
@@ -194,7 +195,7 @@ def _add_bits(name: str, combine: Callable[[int, int], int]) -> None:
 
 def _joined(collector: Collector) -> Any:
     parts = [part for value, mark in collector.rows if value is not None for part in (mark or value[:0], value)]
-    return parts[0][:0].join(parts[1:]) if parts else None
+    return checked_join(parts[0][:0], parts[1:]) if parts else None
 
 
 @function(role="aggregate", is_strict=False)

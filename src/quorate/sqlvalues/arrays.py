@@ -17,6 +17,7 @@ from quorate.sqlvalues.array_text import (
 )
 from quorate.sqlvalues.forms import FORMS, ValueForm, form_of, same
 from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.sizes import check_length, checked_join
 from quorate.sqlvalues.types import sql_error
 
 
@@ -179,8 +180,12 @@ def _array_replace(types: str, form: str | None, old: Any, new: Any) -> str | No
     def replaced(one: Any) -> Any:
         return list(map(replaced, one)) if isinstance(one, list) else new if identity(one) == identity(old) else one
 
+    if form is None:
+        return None
     identity = _identity(types)
-    return form and dumped(replaced(unpacked(form, types)))
+    items = replaced(unpacked(form, types))
+    check_length(sum(len(item) for item in flattened(items) if isinstance(item, str | bytes)))
+    return dumped(items)
 
 
 # -- parts and sizes --------
@@ -288,4 +293,4 @@ def _array_to_string(types: str, form: str | None, separator: str | None, null: 
         return None
     show = form_of(_element_type(types)).show
     texts = (null if one is None else show(one) for one in flattened(unpacked(form, types)))
-    return separator.join(text for text in texts if text is not None)
+    return checked_join(separator, [text for text in texts if text is not None])

@@ -8,6 +8,7 @@ import itertools
 import math
 import re
 from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decimal
+from fractions import Fraction
 from functools import lru_cache, partial
 from typing import Final
 
@@ -155,7 +156,8 @@ def _trim_scale(text: str) -> str:
 def _numeric_series(start: str, stop: str, step: str = "1") -> str:
     end, stride = number(stop), number(step)
     values = itertools.accumulate(itertools.repeat(stride), EXACT.add, initial=number(start))
-    return series(map(printed, itertools.takewhile(end.__ge__ if stride > 0 else end.__le__, values)), stride)
+    rows = map(printed, itertools.takewhile(end.__ge__ if stride > 0 else end.__le__, values))
+    return series(rows, Fraction(stride), Fraction(EXACT.subtract(end, number(start))))
 
 
 @function(is_strict=False)

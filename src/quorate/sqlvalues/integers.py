@@ -6,14 +6,16 @@ import math
 import re
 from collections.abc import Iterable
 from decimal import Decimal
+from fractions import Fraction
 from functools import partial
 from typing import Any, Final
 
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, invalid_input
 from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.sizes import check_item_count
 from quorate.sqlvalues.types import BOOL, INT4, INT8, NUMERIC, SqlType, sql_error
 
-SERIES_ROWS_MAX: Final = 10_000_000
+_BATCH_ROW_COUNT: Final = 10_000
 SPACES: Final = " \t\n\r\v\f"
 _INTEGER: Final = re.compile(r"[-+]?[0-9]+")
 _TRUTHS: Final = {"on": 1, "of": 0, "off": 0} | {
@@ -56,14 +58,20 @@ def cut(value: int, unit: int) -> tuple[int, int]:
     return quotient, value - quotient * unit
 
 
-def series(values: Iterable[Any], step: object) -> str:
-    """Return the rows of `generate_series`."""
+def series(values: Iterable[Any], step: int | Fraction, distance: int | Fraction) -> str:
+    """Return the rows of `generate_series`. If the length of its steps varies, `step` is an upper bound for that."""
     if not step:
         raise sql_error("22023", "step size cannot equal zero")
-    rows = list(itertools.islice(values, SERIES_ROWS_MAX + 1))
-    if len(rows) > SERIES_ROWS_MAX:
-        raise sql_error("54000", f"generate_series gives at most {SERIES_ROWS_MAX} rows; use WITH RECURSIVE")
-    return json.dumps(rows, separators=(",", ":"))
+    what = "rows for generate_series (WITH RECURSIVE can give more)"
+    check_item_count(distance // step + 1, what)
+    rest = iter(values)
+    batches = []
+    row_count = 0
+    while rows := list(itertools.islice(rest, _BATCH_ROW_COUNT)):  # other threads run between two batches
+        row_count += len(rows)
+        check_item_count(row_count, what)
+        batches.append(json.dumps(rows, separators=(",", ":"))[1:-1])
+    return f"[{','.join(batches)}]"
 
 
 @function(
@@ -71,7 +79,7 @@ def series(values: Iterable[Any], step: object) -> str:
     role="set",
 )
 def _integer_series(start: int, stop: int, step: int = 1) -> str:
-    return series(range(start, stop + (1 if step > 0 else -1), step or 1), step)
+    return series(range(start, stop + (1 if step > 0 else -1), step or 1), step, stop - start)
 
 
 @function()

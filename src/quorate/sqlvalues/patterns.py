@@ -3,12 +3,13 @@
 import itertools
 import re
 from collections.abc import Iterator
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Final
 
 from quorate.sqlvalues.regex_search import RegexSearch, Spans
 from quorate.sqlvalues.regex_syntax import ONLY_ASCII, RegexReader
 from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.sizes import check_length
 from quorate.sqlvalues.strings import json_list
 from quorate.sqlvalues.types import sql_error
 
@@ -115,15 +116,21 @@ def _regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> i
     return sum(1 for _ in _all(text, pattern, flags, start))
 
 
-def _inserted(text: str, spans: Spans, match: re.Match[str]) -> str:
-    return "\\" if match[1] == "\\" else _group(text, spans, int(match[1].replace("&", "0"))) or ""
+def _inserted(text: str, spans: Spans, mark: str) -> str:
+    return "\\" if mark == "\\" else _group(text, spans, int(mark.replace("&", "0"))) or ""
 
 
 @function("regexp_replace(text, text, text) -> text", "regexp_replace(text, text, text, text) -> text")
 def _regexp_replace(text: str, pattern: str, new: str, flags: str = "") -> str:
-    parts, offset = list[str](), 0
+    parts, offset, length = list[str](), 0, 0
+    pieces = _INSERTION.split(new)  # every second one is what follows a backslash
+    marks = pieces[1::2]
     for spans in _first_or_all(text, pattern, flags):
-        parts += text[offset : spans[0][0]], _INSERTION.sub(partial(_inserted, text, spans), new)
+        inserted = {mark: _inserted(text, spans, mark) for mark in set(marks)}
+        pieces[1::2] = map(inserted.__getitem__, marks)
+        length += sum(map(len, pieces))
+        check_length(length)
+        parts += text[offset : spans[0][0]], *pieces
         offset = spans[0][1]
     return "".join(parts) + text[offset:]
 

@@ -10,10 +10,13 @@ from collections.abc import Iterator
 from typing import Final, TypeAlias
 
 from quorate.sqlvalues.regex_syntax import SHORTEST, UNBOUNDED, Piece, RegexReader
+from quorate.sqlvalues.sizes import check_item_count
 from quorate.sqlvalues.types import sql_error
 
 Spans: TypeAlias = dict[int, tuple[int, int]]
 """The start and end of each group that took part in a match. Group 0 is the whole."""
+# One match can cover many places at which others could begin. The first ones show how many, and so predict the total.
+_SAMPLE_MATCH_COUNT: Final = 10
 
 
 def _places(places: int, preference: int) -> Iterator[int]:
@@ -47,6 +50,7 @@ class RegexSearch:
         """Yield the matches from left to right. They do not overlap."""
         root = self._regex.root
         starts = f"{self._reach(root, self._everywhere, is_back=True):b}"[::-1]
+        match_count = 0
         while (start := starts.find("1", offset)) >= 0:
             offset = start + 1
             for end in _places(self._reach(root, 1 << start), root.preference):
@@ -56,6 +60,10 @@ class RegexSearch:
                         raise sql_error("0A000", "an empty match beside a reference to an unset group is not supported")
                     yield spans
                     offset = max(offset, end)
+                    match_count += 1
+                    if match_count == _SAMPLE_MATCH_COUNT:
+                        expected_count = match_count * starts.count("1") // starts.count("1", 0, offset)
+                        check_item_count(expected_count, "matches of a regular expression")
                     break
 
     def _mask(self, piece: Piece) -> int:

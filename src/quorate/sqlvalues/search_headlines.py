@@ -13,6 +13,7 @@ from quorate.sqlvalues.search_queries import QueryItem, read_query
 from quorate.sqlvalues.search_tokens import SearchToken
 from quorate.sqlvalues.search_words import CURRENT_CONFIGURATION, analyzed
 from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.sizes import check_length, checked_join
 from quorate.sqlvalues.types import sql_error
 
 _OPTION: Final = re.compile(
@@ -178,8 +179,9 @@ def _ts_headline(configuration: str, document: str, query: str, settings: str = 
         elif kind in ("url", "compound") or (kind == "tag" and not options.highlightall):
             fragments[-1].append(" " * (kind == "tag"))
         else:
-            fragments[-1].append(options.startsel + text + options.stopsel if operand else text)
-    return options.fragmentdelimiter.join("".join(texts) for texts in fragments if texts)
+            fragments[-1] += [options.startsel, text, options.stopsel] if operand else [text]
+    check_length(sum(len(text) for texts in fragments for text in texts))
+    return checked_join(options.fragmentdelimiter, ["".join(texts) for texts in fragments if texts])
 
 
 declare("ts_headline(text, tsquery) -> text", f"pg_ts_headline({CURRENT_CONFIGURATION}, {{all}})")

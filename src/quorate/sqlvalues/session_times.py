@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.sqlvalues import times
-from quorate.sqlvalues.integers import series
 from quorate.sqlvalues.intervals import Interval, read_interval
 from quorate.sqlvalues.signatures import function
 
@@ -61,8 +60,9 @@ def _zone_offset(instant: str, zone: str) -> int:
 
 @function(role="set", is_storable=False)
 def _zone_series(start: str, stop: str, interval: str, zone: str) -> str:
-    step_us = read_interval(interval).length_us
+    stride = read_interval(interval)
     moments = itertools.accumulate(
         itertools.repeat(interval), lambda last, step: _zone_add(last, step, zone, 1), initial=start
     )
-    return series(itertools.takewhile(stop.__ge__ if step_us > 0 else stop.__le__, moments), step_us)
+    is_within = stop.__ge__ if stride.length_us > 0 else stop.__le__
+    return times.time_series(itertools.takewhile(is_within, moments), start, stop, stride)

@@ -10,20 +10,15 @@ from quorate.sqlvalues.dictionary import text_key
 from quorate.sqlvalues.forms import CLASSES, FORMS, PythonClass, ValueForm, add_casts, form_of, same
 from quorate.sqlvalues.identifiers import quote_ident
 from quorate.sqlvalues.signatures import declare, function
+from quorate.sqlvalues.sizes import REPEATED_LENGTH_MAX, check_item_count, check_length, checked_join
 from quorate.sqlvalues.types import TEXT, UNKNOWN, SqlType, sql_error
 
-_LENGTH_MAX: Final = 2**28
 _PLACEHOLDER: Final = re.compile(r"%(?:([1-9][0-9]{0,8})\$)?(-?)([0-9]{0,8})(.?)", re.DOTALL)
 
 
 def json_list(items: Iterable[Any]) -> str:
     """Return the form of an array of text, or the rows of a set."""
     return json.dumps(list(items), ensure_ascii=False, separators=(",", ":"))
-
-
-def _check_length(length: int) -> None:
-    if length > _LENGTH_MAX:
-        raise sql_error("54000", f"requested length too large: {length}")
 
 
 def _encode(text: str) -> str:
@@ -51,7 +46,7 @@ def _concat(types: str, *values: Any) -> str:
 @function("concat_ws(text, any, any...) -> text", is_strict=False, with_types=True)
 def _concat_ws(types: str, *values: Any) -> str | None:
     separator, *texts = _shown(types, values)
-    return None if separator is None else separator.join(text for text in texts if text is not None)
+    return None if separator is None else checked_join(separator, [text for text in texts if text is not None])
 
 
 @function("||(text, any) -> text", "||(any, text) -> text", with_types=True)
@@ -69,7 +64,7 @@ def _quote_literal(text: str) -> str:
 def _format(types: str, *values: Any) -> str | None:
     texts, index = _shown(types, values), 0
 
-    def fill(match: re.Match[str]) -> str:
+    def text_for(match: re.Match[str]) -> str:
         nonlocal index
         if match[0] == "%%":
             return "%"
@@ -87,9 +82,22 @@ def _format(types: str, *values: Any) -> str | None:
             raise sql_error("22004", "null values cannot be formatted as an SQL identifier")
         else:
             text = quote_ident(text)
+        return text
+
+    def fill(match: re.Match[str]) -> str:
+        text = next(inserted)
         return (text.ljust if match[2] else text.rjust)(int(match[3] or 0))
 
-    return texts[0] and _PLACEHOLDER.sub(fill, texts[0])
+    if not texts[0]:
+        return texts[0]
+    found = []
+    length = 0
+    for match in _PLACEHOLDER.finditer(texts[0]):
+        found.append(text_for(match))
+        length += max(len(found[-1]), int(match[3] or 0))
+        check_length(length)
+    inserted = iter(found)
+    return _PLACEHOLDER.sub(fill, texts[0])
 
 
 @function(*(f"substr substring({t}, int4{count}) -> {t}" for t in ("text", "bytea") for count in ("", ", int4")))
@@ -115,7 +123,7 @@ def _right(text: str, count: int) -> str:
 
 
 def _padding(count: int, fill: str) -> str:
-    _check_length(count * bool(fill))
+    check_length(count * bool(fill), REPEATED_LENGTH_MAX)
     return fill and (fill * (count // len(fill) + 1))[:count]
 
 
@@ -138,7 +146,7 @@ def _repeat(text: str, count: int) -> str:
 def _replace(text: str, old: str, new: str) -> str:
     if not old:
         return text
-    _check_length(text.count(old) * len(new))
+    check_length(text.count(old) * len(new), REPEATED_LENGTH_MAX)
     return text.replace(old, new)
 
 
@@ -156,14 +164,20 @@ def _translate(text: str, old: str, new: str) -> str:
 def _split_part(text: str, separator: str, number: int) -> str:
     if not number:
         raise sql_error("22023", "field position must not be zero")
-    parts = text.split(separator) if separator else [text]
-    return parts[number - (number > 0)] if abs(number) <= len(parts) else ""
+    count = text.count(separator) + 1 if separator else 1
+    position = number if number > 0 else count + 1 + number
+    if not 1 <= position <= count:
+        return ""
+    check_item_count(position, "parts of a text")
+    return text.split(separator, position)[position - 1] if separator else text
 
 
 @function("string_to_array(text, text) -> text[]", "string_to_array(text, text, text) -> text[]", is_strict=False)
 def _string_to_array(text: str | None, separator: str | None, null: str | None = None) -> str | None:
     if text is None:
         return None
+    if separator != "":
+        check_item_count(len(text) if separator is None else text.count(separator) + 1, "parts of a text")
     parts = text if separator is None or not text else text.split(separator) if separator else [text]
     return json_list(None if part == null else part for part in parts)
 

@@ -7,6 +7,7 @@ and `-infinity`, which can be stored and compared, but not used in arithmetic.
 import calendar
 import itertools
 import re
+from collections.abc import Iterable
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Any, Final
 
@@ -244,7 +245,17 @@ def _timestamp_series(start: str, stop: str, interval: str) -> str:
     end, step = read_moment(stop), read_interval(interval)
     moments = itertools.accumulate(itertools.repeat(step), shifted, initial=read_moment(start))
     is_within = end.__ge__ if step.length_us > 0 else end.__le__
-    return series(map(str, itertools.takewhile(is_within, moments)), step.length_us)
+    return time_series(map(str, itertools.takewhile(is_within, moments)), start, stop, step)
+
+
+def time_series(values: Iterable[str], start: str, stop: str, step: Interval) -> str:
+    """Return the rows of `generate_series`. A change of the clocks adds at most a day to a month or a day."""
+    longest_us = (abs(step.months) * 32 + abs(step.days) * 2) * DAY_US + abs(step.microseconds)
+    if step.length_us == 0:
+        longest_us = 0
+    elif step.length_us < 0:
+        longest_us = -longest_us
+    return series(values, longest_us, (read_moment(stop) - read_moment(start)) // MICROSECOND)
 
 
 def _encode_datetime(value: datetime) -> str:
