@@ -143,6 +143,51 @@ def test_extended_queries(compare):
         compare(request + SYNC)
 
 
+def test_a_query_has_the_rows_of_its_bind(compare, url, peer_url):
+    """asyncpg opens a cursor with Bind and Sync, and sends Execute only for the first fetch."""
+    opening = parse(IDS) + bind(portal="p")
+    emptying = "DELETE FROM t WHERE id > 2"
+    requests = [
+        [opening + SYNC, query(emptying)],
+        [opening + extended(emptying) + SYNC],
+        [opening + describe("Pp") + query(emptying)],
+        [opening + SYNC, query(f"SAVEPOINT s; {emptying}; RELEASE s")],
+        [parse("UPDATE t SET up = 1 RETURNING id") + bind(portal="p") + SYNC, query(emptying)],
+    ]
+    for steps in requests:
+        for step in [query("BEGIN"), *steps, execute("p") + SYNC, query("ROLLBACK")]:
+            compare(step)
+    compare(opening + extended("INSERT INTO t VALUES (6)") + execute("p") + SYNC)
+    compare(parse("SELECT nextval('w_n_seq')") + bind() + SYNC)
+    compare("SELECT nextval('w_n_seq')")
+    compare("BEGIN")
+    compare(opening + SYNC)
+    for address in (url, peer_url):
+        with connect(address) as other:
+            other.execute(emptying)
+    assert [kind for kind, _ in compare(execute("p") + SYNC)].count(b"D") == 6
+
+
+MISSPELLED = """ALTER TABEL t ADD x int | CREATE TABEL x (a int) | DROP TABEL late | CREATE TABLE x (a int,) | CREATE TABLE x (a int
+CREATE TABLE x (a int PRIMRY KEY) | CREATE TABLE x (a int) y | CREATE TABLE x AS SELECT 1 + | CREATE VIEW x SELECT 1
+CREATE INDEX i t (up) | CREATE UNIQE INDEX ON t (up) | ALTER TABLE t AD x int | ALTER TABLE t ADD x int DEFALT 1
+ALTER TABLE t ALTER up SET NOT NUL | ALTER TABLE t ALTER up TYPE int8 USING | ALTER TABLE t RENAME up down
+ALTER TABLE t DROP up, | ALTER TABLE t ADD CHECK id > 0 | ALTER TABLE t | DROP TABLE late CASCAD | DROP TABLE
+TRUNCATE late t | COMMENT ON TABEL t IS 'x' | COMMENT ON TABLE t 'x' | CREATE SEQUENCE q STRT 5 | CREATE TYPE e AS ENUM 'a'
+SET TIME ZONE | SET work_mem 5 | SHOW | RESET | LOCK t IN EXCLUSIV MODE | COPY t FORM STDIN | PREPARE p AS SELEC 1
+REFRESH VIEW m"""
+
+
+def test_a_syntax_error_stops_all_statements_of_its_query(compare):
+    for text in parts(MISSPELLED):
+        answer = compare(f"INSERT INTO t VALUES (6); COMMIT; {text}")
+        assert comparable(*answer[0]) == (b"E", "42601"), text
+        compare("DELETE FROM t WHERE id = 6")
+    compare("BEGIN; INSERT INTO t VALUES (6); ALTER TABEL t")
+    compare("INSERT INTO t VALUES (6); COMMIT; ALTER TABLE nothing ADD x int")
+    compare(IDS)
+
+
 CONDITIONS = """n = $1 | $2 < d AND s = $1 | c = $1 | m = $1 | m = ANY($1) | $1 = ANY(ms) | m IN ($1, $2) | s = ANY($1) | $1
 tags @> $1 | at BETWEEN $1 AND $2 | at - $1 > interval '1 h' | j -> $1 = $2 | j ?& $1 | (n, s) > ($1, $2) | s LIKE $1
 n = $1 OR $1 IS NULL | s ~* $1 | d / $1 > 1 | n IN (SELECT $1::int2) | true LIMIT $1 OFFSET $2 | s IN ($1, $2)"""

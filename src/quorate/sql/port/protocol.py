@@ -2,6 +2,9 @@
 
 In PostgreSQL, Parse waits for a migration and then finds the new columns. Here only Execute waits. So if a client sends
 Parse, Bind, Describe and Execute in a row, the answer to Describe is held back until the statement has started.
+
+A query has the rows of its Bind. It still starts only at Execute, unless something else could change those rows first:
+another statement of the session, or the client, once it has the answer to Bind. See `_start_bound_queries`.
 """
 
 import struct
@@ -20,6 +23,7 @@ from quorate.sql.port.statements import EMPTY, PortStatement, classified
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.transaction_commands import refuse_if_aborted
+from quorate.sql.typed.utility_syntax import check_syntax
 from quorate.sql.typed.wire.copying import CopyIn, start_copy
 from quorate.sql.typed.wire.fields import WireReader, packed_row
 from quorate.sql.typed.wire.values import row_reader, row_writer
@@ -110,8 +114,21 @@ class Conversation:
                 self._wire.send(b"3")
             case "S":
                 self._runner.commit_implicitly()
+                self._start_bound_queries()
+            case "H":
+                self._start_bound_queries()
             case "F":
                 raise unsupported("the fast-path interface", "store large objects as bytea")
+
+    def _start_bound_queries(self, *, except_for: Portal | None = None) -> None:
+        """Fix the rows of the queries that are bound, but have not run. As in PostgreSQL, a write waits for Execute."""
+        runner = self._runner
+        for portal in list(runner.portals.items.values()):
+            is_query = portal.statement.returns_rows and portal.statement.plain.verb != "explain"
+            if is_query and portal.rows is None and portal is not except_for and not runner.connection._is_aborted:
+                self._check_rights()
+                runner.begin_implicitly(portal.statement)
+                runner.start(portal)
 
     def _check_rights(self) -> None:
         """Refuse a user that has lost the database. A snapshot or a cursor would need no request that could fail."""
@@ -151,6 +168,10 @@ class Conversation:
         runner.portals.discard("")
         statements = _statements_in(body.string())
         body.expect_end()
+        if len(statements) > 1:  # a syntax error must stop even what a rollback would not undo
+            for statement in statements:
+                check_syntax(statement.plain)
+        self._start_bound_queries()
         for number, statement in enumerate(statements, 1):
             if len(statements) > 1 or statement.kind == "copy":
                 runner.begin_implicitly(statement)
@@ -221,8 +242,10 @@ class Conversation:
         body.expect_end()
         if portal is not self._undescribed:
             self._send_held_columns()
-        if portal.rows is not None and not portal.columns and portal.statement is not EMPTY:
+        has_result = portal.columns or portal.statement.returns_rows
+        if portal.rows is not None and not has_result and portal.statement is not EMPTY:
             raise sql_error("55000", "the portal cannot be run again")
+        self._start_bound_queries(except_for=portal)
         if portal.statement.plain.verb not in ("declare", "lock"):  # without BEGIN, they would end unnoticed at Sync
             self._runner.begin_implicitly(portal.statement)
         self._send_end(self._run(portal, count_max if count_max > 0 else None, describes=False))

@@ -31,7 +31,8 @@ def run_setting(settings: SessionSettings, text: str) -> Outcome:
     reader = Reader(text)
     verb = reader.expect("set session characteristics as transaction", "set", "reset", "show")
     if verb == "set":
-        _set(settings, reader)
+        name, value, is_local = read_assignment(reader)
+        settings.change(name, value, is_local=is_local)
     elif verb in ("reset", "show"):
         name = _phrase(reader) or _name(reader)
         reader.expect_end()
@@ -70,7 +71,8 @@ def _name(reader: Reader) -> str:
     return name.lower()
 
 
-def _set(settings: SessionSettings, reader: Reader) -> None:
+def read_assignment(reader: Reader) -> tuple[str, str | None, bool]:
+    """Read what follows SET. Return the name, the value or None for the default, and whether it says LOCAL."""
     is_local = reader.peek() not in (".", "authorization") and reader.take("local", "session") == "local"
     if not (name := _phrase(reader)):
         name = _name(reader)
@@ -88,7 +90,7 @@ def _set(settings: SessionSettings, reader: Reader) -> None:
             raise sql_error("22023", f"SET {name} takes only one argument")
         value = ", ".join(map(quote_ident, items) if name == "search_path" else items)
     reader.expect_end()
-    settings.change(name, value, is_local=is_local)
+    return name, value, is_local
 
 
 def _item(reader: Reader) -> str:

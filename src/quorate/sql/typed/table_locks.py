@@ -35,8 +35,8 @@ _MODES: Final = {
 }
 
 
-def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) -> None:
-    """Run the statement in the open transaction."""
+def parse_lock(text: str) -> tuple[list[str], str, messages.Patience]:
+    """Return the names of the tables, the mode, and whether the statement waits."""
     reader = Reader(text)
     reader.expect("lock table", "lock")
     names = reader.listed(lambda: _table_name(reader))
@@ -46,6 +46,12 @@ def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) 
         reader.expect("mode")
     patience = messages.Patience.NOWAIT if reader.take("nowait") else messages.Patience.WAIT
     reader.expect_end()
+    return names, mode, patience
+
+
+def run_lock(driver: Driver, text: str, current_catalog: Callable[[], Catalog]) -> None:
+    """Run the statement in the open transaction."""
+    names, mode, patience = parse_lock(text)
     if (tx := driver.tx) is None:
         raise sql_error("25P01", "LOCK TABLE can only be used in transaction blocks")
     # As in PostgreSQL, the snapshot begins with the first query, so that it has all that the lock has waited for.
