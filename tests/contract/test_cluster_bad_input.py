@@ -262,7 +262,8 @@ def test_nodes_and_clients_know_each_other_by_certificate(
     options = [part for key, path in paths.items() for part in (f"--{key}", path)]
     shown = quorate_command("status", "--at", cluster.nodes[1].redis, *options)
     assert shown.returncode == 0, shown.stderr
-    cluster.wait(lambda: "TLS connection to node 3 failed" in cluster.nodes[1].text(), "a refusal")
+    failure = f"cannot connect to node 3 at {cluster.nodes[3].peer}: the TLS handshake failed"
+    cluster.wait(lambda: failure in cluster.nodes[1].text(), "a refusal")
 
     # Regression: any certificate of the authority, such as a client's, could act as a node.
     context = client_context(**paths)

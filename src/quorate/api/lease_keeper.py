@@ -19,6 +19,7 @@ from quorate.client import Lock, RemoteExecutor
 from quorate.env import Env
 from quorate.kernel import seconds
 from quorate.runtime import new_thread_loop
+from quorate.shutdown import LastingPool
 
 log = logging.getLogger("quorate.locks")
 
@@ -127,6 +128,14 @@ def _stack(thread_id: int) -> str:
     return "".join(traceback.format_stack(frame, _FRAME_COUNT)).rstrip() if frame else "  an unknown place"
 
 
+class _UnawaitedPool(LastingPool):
+    """The threads of a loop that ends without them. A slow lookup of a name must not delay the next renewal."""
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
+        del wait
+        super().shutdown(wait=False, cancel_futures=cancel_futures)
+
+
 def renew_remotely(executor: RemoteExecutor, make_env: Callable[[], Env], locks: list[Lock]) -> None:
     """Renew locks on an event loop and a connection of their own."""
 
@@ -140,4 +149,5 @@ def renew_remotely(executor: RemoteExecutor, make_env: Callable[[], Env], locks:
             await spare.close()
 
     with asyncio.Runner(loop_factory=new_thread_loop) as runner:
+        runner.get_loop().set_default_executor(_UnawaitedPool())
         runner.run(renew())

@@ -25,6 +25,7 @@ from quorate.backups.histories import FIRST, Histories, History, Record, Standin
 from quorate.backups.repository import Backup, Image, Repository, Segment, is_group
 from quorate.backups.source import Source
 from quorate.env import Address
+from quorate.kernel import seconds
 from quorate.kernel.errors import (
     Conflict,
     Corrupt,
@@ -282,6 +283,7 @@ async def _ask_all(source: Source, addresses: list[Address]) -> list[exports.Pla
 
     async def ask(at: Address) -> None:
         with suppress(OperationError, TimeoutError):
+            await source.connect(at, step_timeout=seconds(_PLACE_TIMEOUT_S))
             async with asyncio.timeout(_PLACE_TIMEOUT_S):
                 places.append(decode(await source.ask(at, "WRITER", source.history, "WHO"), type=exports.Writer).place)
 

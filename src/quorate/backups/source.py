@@ -11,7 +11,7 @@ from msgspec.msgpack import decode
 from quorate.backups.repository import Pair
 from quorate.client import Connection, LocalExecutor, RemoteExecutor, WrongSettings
 from quorate.env import Address, Env
-from quorate.kernel import seconds
+from quorate.kernel import Duration, seconds
 from quorate.kernel.errors import (
     Fenced,
     IndefiniteError,
@@ -70,6 +70,12 @@ class Source:
         while self._connections:
             self._connections.popitem()[1].close()
 
+    async def connect(self, at: Address, *, step_timeout: Duration | None = None) -> None:
+        """Open the connection to a node, if `ask` needs one."""
+        is_open = at in self._connections and self._connections[at].is_open
+        if isinstance(self.executor, RemoteExecutor) and not is_open:
+            self._connections[at] = await self.executor.connect_to(at, step_timeout=step_timeout)
+
     async def ask(self, at: Address, *args: object, timeout_s: float = _TIMEOUT_S) -> Any:
         """Send a subcommand to one node. Raise Unreachable if another attempt may succeed."""
         words = [str(arg).encode() for arg in args]
@@ -79,8 +85,7 @@ class Source:
                 return await self.executor.admin([b"BACKUP", *words])
             if not isinstance(self.executor, RemoteExecutor):
                 return await self.executor.ask(at.port, words, timeout_s)
-            if at not in self._connections or not self._connections[at].is_open:
-                self._connections[at] = await self.executor.connect_to(at)
+            await self.connect(at)
             return await self._connections[at].request([b"QUORATE.BACKUP", *words], timeout_s)
         except (IndefiniteError, NotLeader, Overloaded, StorageError) as cause:
             raise Unreachable(f"{at}: {cause}") from cause

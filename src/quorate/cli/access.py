@@ -8,7 +8,7 @@ import json
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeVar, cast
 
 import typer
 
@@ -18,6 +18,7 @@ from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate.api import SyncDatabase
+    from quorate.client import RemoteExecutor
     from quorate.services import Client
 
 T = TypeVar("T")
@@ -78,9 +79,13 @@ class Access(NamedTuple):
 
     def run(self, work: "Callable[[Client], Awaitable[T]]", **options: Any) -> T:
         """Connect, and return the result of some work with the client."""
+        from quorate.env import look_up_any
 
         async def go() -> T:
             async with self.connect(**options) as db:
+                # Some commands give a node only two seconds, and a slow name server must not use them up.
+                remote = cast("RemoteExecutor", db.executor)
+                await look_up_any(remote.env.streams, remote.addresses)
                 return await work(db)
 
         return asyncio.run(go())

@@ -22,6 +22,7 @@ from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.identity import ClusterIdentity, cluster_id_in
 from quorate.client.obstacles import Obstacles, WrongSettings
+from quorate.client.opening import SharedOpening, new_attempt
 from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
@@ -149,6 +150,7 @@ class RemoteExecutor:
         # For direct calls. It is set once the keyspaces are known.
         self.route: Route | None = None
         self._connecting = asyncio.Lock()
+        self._opening = SharedOpening()
         self._member_updates: asyncio.Task[None] | None = None
         self._slow = SlowNodeWatch(self.env.clock, self.connect_to)
         self._leaving: asyncio.Task[None] | None = None
@@ -399,9 +401,12 @@ class RemoteExecutor:
             if self._is_closed:
                 raise Unreachable("this client is closed; nothing was sent")
             if self._connection is None or not self._connection.is_open:
-                self._address = self._next_address()
-                return self._use(await self._open_member(self._address, deadline))
+                return await self._opening.connection(lambda: self._open_next(deadline))
             return self._connection
+
+    async def _open_next(self, deadline: Instant) -> Connection:
+        self._address = self._next_address()
+        return self._use(await self._open_member(self._address, deadline))
 
     def _use(self, connection: Connection) -> Connection:
         self._connection, self._address = connection, connection.address
@@ -454,9 +459,9 @@ class RemoteExecutor:
         """The node that receives the requests; None while there is no connection."""
         return self._address if self._connection is not None and self._connection.is_open else None
 
-    async def connect_to(self, address: Address) -> Connection:
+    async def connect_to(self, address: Address, *, step_timeout: Duration | None = None) -> Connection:
         """Return a new connection to one node with this client's login. The caller closes it."""
-        return await self._open(address, self._deadline())
+        return await self._open(address, self._deadline(), step_timeout)
 
     def _next_address(self) -> Address:
         self._next += 1
@@ -478,12 +483,13 @@ class RemoteExecutor:
             unused.pop_all()
         return connection
 
-    async def _open(self, address: Address, deadline: Instant) -> Connection:
-        left_ns = min(deadline - self.env.clock.now(), self.attempt_timeout)
+    async def _open(self, address: Address, deadline: Instant, step_timeout: Duration | None = None) -> Connection:
+        left_ns = deadline - self.env.clock.now()
+        attempt = new_attempt(self.env.streams, step_timeout or self.attempt_timeout)
         try:
-            async with self._obstacles.noted(address), asyncio.timeout(max(0, left_ns) / 1e9):
+            async with self._obstacles.noted(address), asyncio.timeout(max(0, left_ns) / 1e9), attempt.limited():
                 connection = await Connection.open(
-                    self.env.streams, address, user=self._user, password=self._password, tls=self._tls
+                    attempt, address, user=self._user, password=self._password, tls=self._tls
                 )
                 with contextlib.ExitStack() as failed:
                     failed.callback(connection.close)
@@ -496,7 +502,7 @@ class RemoteExecutor:
             why = f"it may need {hint}, or not be a Redis port"
             raise Unreachable(f"{address} closed the connection; {why}; nothing was sent") from None
         except (TimeoutError, IndefiniteError):  # only the login was sent
-            raise Unreachable(f"no answer from {address}; nothing was sent") from None
+            raise Unreachable(f"no answer from {address} during {attempt.step.value}; nothing was sent") from None
         if self._is_closed:
             connection.close()
             raise Unreachable("this client is closed; nothing was sent")
@@ -572,6 +578,7 @@ class RemoteExecutor:
     async def close(self) -> None:
         """Close all connections. Requests in flight fail with their known outcome; watches fail as lost."""
         self._is_closed = True
+        self._opening.cancel()
         if self._leaving is not None:
             self._leaving.cancel()
         if self._member_updates is not None:

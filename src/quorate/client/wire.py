@@ -57,6 +57,8 @@ class Connection(asyncio.Protocol):
         self.on_lost: Callable[[], None] | None = None
         self.on_push = on_push
         self.address: Address | None = None
+        # The socket address to which that has led.
+        self.peer: tuple[Any, ...] | None = None
         # See `cluster_id_in`.
         self.cluster_id = b"0"
         # The reply to the last QUORATE.TRACE.
@@ -151,6 +153,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store the transport."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's are not asyncio's by inheritance
+        self.peer = transport.get_extra_info("peername")
         self.is_open = True
 
     def data_received(self, data: bytes) -> None:

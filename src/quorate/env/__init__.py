@@ -2,6 +2,7 @@
 
 from quorate.env.background import Background, SupervisedClock, restarted
 from quorate.env.clock import Clock, Timer
+from quorate.env.connecting import ConnectionAttempt, Step, look_up_any
 from quorate.env.disk import Disk, File
 from quorate.env.env import Env
 from quorate.env.network import Address, Endpoint, Listener, Network, Streams, parse_address

@@ -68,6 +68,10 @@ class Streams(Protocol):
 
     Guarantees: bytes arrive in order, once, until the connection breaks. After that, the fate of bytes in flight is
         unknown. Both implementations call the protocols exactly as asyncio documents, flow control included.
+        With TLS, `connect` calls the factory between the TCP connection and the handshake.
+
+    If the lookup of a name can be slow, an implementation also has `async look_up(host)`. It returns once `connect` can
+    begin without waiting for a name server, and raises the error of the lookup.
     """
 
     async def connect(

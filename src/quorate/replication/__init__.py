@@ -17,7 +17,8 @@ from quorate.replication.leaderless_node import (
     LeaderlessNodeMessage,
     shared_ranges,
 )
-from quorate.replication.links import Links, LinksConfig
+from quorate.replication.links import Links
+from quorate.replication.links_config import LinksConfig
 from quorate.replication.log_holds import PATIENCE, Hold, LogHolds
 from quorate.replication.pace import Pace
 from quorate.replication.reminders import remind

@@ -12,16 +12,15 @@ that copy, check and store it. So a node that sends or receives one tells all it
 
 import asyncio
 import logging
-import socket
 import ssl
 import struct
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
 from quorate.env import Address, Env, Listener, Timer
-from quorate.kernel import Duration, Instant, Malformed, NodeId, milliseconds, seconds
+from quorate.kernel import Instant, Malformed, NodeId, milliseconds, seconds
+from quorate.replication.dialing import STEP_TIMEOUT_MAX, Dialing
 from quorate.replication.frames import (
     LONG_FRAME_BYTES,
     PROTOCOL_VERSION,
@@ -33,6 +32,7 @@ from quorate.replication.frames import (
     header_of,
 )
 from quorate.replication.greeting import HELLOS, NOT_YET, Admission, Condition, Hello, Origin, Versions
+from quorate.replication.links_config import LinksConfig
 from quorate.replication.turn import Turn
 
 log = logging.getLogger("quorate.links")
@@ -44,32 +44,11 @@ _JOINED_BYTES_MAX = 8 << 20
 _BUSY_INTERVAL = milliseconds(20)
 # For this time afterwards every ping repeats it, because the frame is still being stored and applied.
 _BUSY_SPAN = seconds(3)
+# The first ping can follow a greeting only after a round trip, which is long on a slow link.
+_FIRST_SILENCE_TIMEOUT = seconds(5)
 _LOG_INTERVAL = seconds(60)
 _LOGGED_COUNT_MAX = 100
 _BETWEEN_ESTRANGED = (Kind.HELLO, Kind.OUTLINES)
-
-
-@dataclass(frozen=True, kw_only=True)
-class LinksConfig:
-    """Timeouts and limits of the links."""
-
-    # First and longest delay between connection attempts; doubles, times a random factor in [0.5, 1).
-    retry_delay_min: Duration = milliseconds(30)
-    retry_delay_max: Duration = milliseconds(500)
-    # Interval between pings. Greater: less idle traffic, but dead links are detected later.
-    ping_interval: Duration = milliseconds(300)
-    # A link that receives nothing for this time is closed; at least three ping intervals.
-    silence_timeout: Duration = milliseconds(1_500)
-    # Timeout for connecting and greeting.
-    dial_timeout: Duration = milliseconds(1_000)
-    # Maximum unsent bytes per peer; further messages are dropped.
-    buffer_bytes_max: int = 64 << 20
-    # Maximum accepted connections without a greeting; further ones are closed at once.
-    stranger_count_max: int = 256
-    # Maximum length of a greeting; a longer one is invalid.
-    greeting_bytes_max: int = 4_096
-    # Compress what this node sends. Every node can receive both forms.
-    compress: bool = False
 
 
 class Links:
@@ -102,6 +81,7 @@ class Links:
         # Peers with another committed history. They count as down, and only greetings and outlines pass.
         self.estranged: set[NodeId] = set()
         self._dialers: dict[NodeId, asyncio.Task[None]] = {}
+        self._dialings: dict[NodeId, Dialing] = {}
         self._handlers: dict[int, Callable[[NodeId, bytes], None]] = {}
         self._on_lost: list[Callable[[NodeId], None]] = []
         self._on_found: list[Callable[[NodeId], None]] = []
@@ -171,11 +151,13 @@ class Links:
             if self._addresses.get(node) != wanted[node]:
                 self._forget(node)
                 self._addresses[node] = wanted[node]
+                self._dialings[node] = Dialing(self.env, wanted[node], self.config.dial_timeout)
                 if self.env.node < node and not self._is_stopped:
                     self._dialers[node] = self.env.background.keep(partial(self._dial, node), f"dial {node}")
 
     def _forget(self, node: NodeId) -> None:
         self._addresses.pop(node, None)
+        self._dialings.pop(node, None)
         dialer = self._dialers.pop(node, None)
         if dialer is not None:
             dialer.cancel()
@@ -291,20 +273,26 @@ class Links:
 
     # -- connections --------
 
+    def obstacles(self) -> dict[NodeId, str]:
+        """Return why the latest attempt has failed, for each peer that this node cannot connect to."""
+        return {
+            node: _obstacle(node, dialing)
+            for node, dialing in self._dialings.items()
+            if dialing.failure and node not in self._connections
+        }
+
     async def _dial(self, node: NodeId) -> None:
-        delay_ns = float(self.config.retry_delay_min)
+        delay_ns, dialing = float(self.config.retry_delay_min), self._dialings[node]
         while not self._is_stopped:
             connection = _Connection(self, expected=node)
             try:
-                async with asyncio.timeout(self.config.dial_timeout / 1e9):
-                    await self.env.streams.connect(self._addresses[node], _always(connection), tls=self._client_tls)
+                async with dialing.attempt(connection, self._client_tls):
                     await connection.greeted.wait()
-            except (OSError, TimeoutError) as cause:
-                log.debug("cannot connect to node %d: %s", node, cause)
-                if isinstance(cause, ssl.SSLError):
-                    self.log_rarely(f"TLS connection to node {node} failed: {cause}")
-                elif isinstance(cause, socket.gaierror):
-                    self.log_rarely(f"cannot resolve the address of node {node}, retrying: {cause.strerror}")
+                    if not connection.is_greeted:
+                        raise ConnectionError(connection.refusal or "the peer closed the connection; see its log")
+            except OSError:
+                if dialing.is_worth_reporting and not connection.refusal and not self.is_isolated:
+                    self.log_rarely(_obstacle(node, dialing), level=logging.WARNING)
                 connection.close()
                 # After a pause, the greeting and the timeout can arrive together. uvloop then reports no loss.
                 connection.connection_lost(None)
@@ -330,13 +318,16 @@ class Links:
         has_worked = self._busy_at - self._ticked_at > self.config.silence_timeout
         self._ticked_at = now
         for connection in list(self._connections.values()):
-            if now - connection.heard_at > silence_timeout and not has_worked:
+            allowed = silence_timeout if connection.has_spoken else max(silence_timeout, _FIRST_SILENCE_TIMEOUT)
+            if now - connection.heard_at > allowed and not has_worked:
                 log.info("node %d: closing the link to node %d, which is silent", self.env.node, connection.node)
                 connection.close()
             else:
                 connection.write(_PING_FRAME + _BUSY_FRAME if now - self._busy_at < _BUSY_SPAN else _PING_FRAME)
         for connection in list(self._strangers):
-            if now - connection.opened_at > self.config.dial_timeout:
+            # A peer may need long for its handshake and greeting, but silent clients must not keep its place.
+            is_crowded = 2 * len(self._strangers) > self.config.stranger_count_max
+            if now - connection.opened_at > (self.config.dial_timeout if is_crowded else STEP_TIMEOUT_MAX):
                 self._strangers.pop(connection)  # a failed TLS handshake is not reported
                 connection.close()
 
@@ -403,14 +394,14 @@ class Links:
             handler(hello.node)
         return None
 
-    def log_rarely(self, reason: str, where: str = "") -> None:
+    def log_rarely(self, reason: str, where: str = "", *, level: int = logging.ERROR) -> None:
         """Log why a connection has failed, at most once a minute for each reason."""
         now = self.env.clock.now()
         if now - self._logged_at.get(reason, Instant(now - _LOG_INTERVAL)) >= _LOG_INTERVAL:
             if len(self._logged_at) >= _LOGGED_COUNT_MAX:
                 self._logged_at.clear()
             self._logged_at[reason] = now
-            log.error("node %d: %s%s", self.env.node, reason, where)
+            log.log(level, "node %d: %s%s", self.env.node, reason, where)
 
     def has_too_many_strangers(self) -> bool:
         """Return whether too many accepted connections have sent no greeting."""
@@ -452,8 +443,8 @@ class Links:
                 handler(node)
 
 
-def _always(connection: "_Connection") -> Callable[[], "_Connection"]:
-    return lambda: connection
+def _obstacle(node: NodeId, dialing: Dialing) -> str:
+    return f"cannot connect to node {node} at {dialing.address}: {dialing.failure}"
 
 
 class _Connection(asyncio.Protocol):
@@ -465,6 +456,10 @@ class _Connection(asyncio.Protocol):
         self.node = NodeId(0)
         self.directory = self.version = 0
         self.is_greeted = False
+        # Why either side has refused the other's greeting; that is logged at once.
+        self.refusal = ""
+        # Whether anything has arrived after an accepted greeting.
+        self.has_spoken = False
         self.sent_hello = b""
         self.greeted = asyncio.Event()
         self.closed = asyncio.Event()
@@ -489,6 +484,7 @@ class _Connection(asyncio.Protocol):
             "asyncio.Transport", transport
         )  # uvloop transports do not inherit from asyncio.Transport
         self._transport.set_write_buffer_limits(high=4 << 20)
+        self.opened_at = self.links.env.clock.now()  # the greeting gets a time of its own after the handshake
         if self.links.is_isolated or self.links.has_too_many_strangers():
             self._transport.abort()
             return
@@ -500,7 +496,7 @@ class _Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.links.received_bytes += len(data)
-        self.heard_at = self.links.env.clock.now()
+        self.heard_at, self.has_spoken = self.links.env.clock.now(), self.is_greeted
         try:
             frames = self._reader.feed(data)
             if not self.is_greeted and not self._greet(frames):
@@ -544,6 +540,7 @@ class _Connection(asyncio.Protocol):
         self.is_greeted = reason is None
         self.links.greeting_done(self)
         if reason is not None:
+            self.refusal = reason
             if reason != NOT_YET:
                 self.links.refused_count += 1
                 self.links.log_rarely(f"refused a peer: {reason}", f" (connected from {self._peer()})")
@@ -555,7 +552,8 @@ class _Connection(asyncio.Protocol):
 
     def refused(self, payload: bytes) -> None:
         """Handle a refusal by the peer."""
-        self.links.log_rarely(f"was refused: {payload.decode(errors='replace')[:500]}", f" (by {self._peer()})")
+        self.refusal = payload.decode(errors="replace")[:500]
+        self.links.log_rarely(f"was refused: {self.refusal}", f" (by {self._peer()})")
         self.close()
 
     def write(self, data: bytes) -> None:

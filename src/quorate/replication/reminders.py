@@ -11,8 +11,9 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-from quorate.env import Address
+from quorate.env import Address, ConnectionAttempt
 from quorate.kernel import Malformed
+from quorate.replication.dialing import LONGEST_TIMEOUTS_S
 from quorate.replication.frames import FrameReader, Kind
 from quorate.replication.greeting import HELLOS, Hello
 from quorate.replication.links import Links
@@ -21,9 +22,10 @@ from quorate.replication.links import Links
 async def remind(links: Links, address: Address, tls: ssl.SSLContext | None, is_stray: Callable[[Hello], bool]) -> None:
     """Send this node's greeting to the node at an address, if its own shows that it has left the cluster."""
     reminder = _Reminder(links, is_stray)
+    attempt = ConnectionAttempt(links.env.streams, LONGEST_TIMEOUTS_S)
     with contextlib.suppress(OSError), contextlib.closing(reminder):
-        async with asyncio.timeout(links.config.dial_timeout / 1e9):
-            await links.env.streams.connect(address, lambda: reminder, tls=tls)
+        async with attempt.limited():
+            await attempt.connect(address, lambda: reminder, tls=tls)
             await reminder.ended.wait()
 
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.runtime.pem import plain_pem
     from quorate.runtime.ports import free_address
     from quorate.runtime.real import has_green_threads, new_loop, new_thread_loop, real_env, run, worker
+    from quorate.runtime.resolver import numeric_host
     from quorate.runtime.shipped import shared_files
     from quorate.runtime.systemd import report_ready
     from quorate.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
@@ -72,6 +73,7 @@ __all__ = [
     "new_process_mark",
     "new_thread_loop",
     "no_thread",
+    "numeric_host",
     "plain_pem",
     "process_usage",
     "raise_file_limit",

@@ -11,6 +11,7 @@ from typing import cast
 from quorate.env import Address, Endpoint, Listener
 from quorate.runtime.certificates import NodeContext
 from quorate.runtime.children import keep_from_children
+from quorate.runtime.resolver import Resolver
 
 DATAGRAM_BYTES_MAX = 65_507
 _FIRST_BYTE_S_MAX = 60
@@ -153,14 +154,19 @@ class _Handshakes:
 class RealStreams:
     """Connections over TCP, optionally with TLS."""
 
+    def __init__(self) -> None:
+        self._resolver = Resolver()
+
+    async def look_up(self, host: str) -> None:
+        """Wait until an address of the host is known; raise the error of the lookup."""
+        await self._resolver.addresses(host)
+
     async def connect(
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
     ) -> asyncio.Transport:
         """Open a connection with TCP_NODELAY; raise an OSError with the address if it fails."""
         try:
-            transport, _ = await asyncio.get_running_loop().create_connection(
-                factory, address.host, address.port, ssl=tls, server_hostname=address.host if tls else None
-            )
+            transport = await self._connect_to_any(address, factory, tls)
         except ssl.SSLError:
             raise
         except OSError as cause:
@@ -169,6 +175,26 @@ class RealStreams:
         if isinstance(tls, NodeContext) and tls.on_connection is not None:
             tls.on_connection(transport)
         return transport
+
+    async def _connect_to_any(
+        self, address: Address, factory: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None
+    ) -> asyncio.Transport:
+        """Try the numeric addresses of the host in order; raise the error of the last."""
+        loop, failure = asyncio.get_running_loop(), OSError("the name has no address")
+        for numeric_host in await self._resolver.addresses(address.host):
+            try:
+                if tls is None:
+                    return (await loop.create_connection(factory, numeric_host, address.port))[0]
+                connected = await _connected_socket(Address(numeric_host, address.port))
+            except OSError as cause:
+                self._resolver.demote(address.host, numeric_host)
+                failure = cause
+            except asyncio.CancelledError:
+                self._resolver.demote(address.host, numeric_host)
+                raise
+            else:
+                return (await loop.create_connection(factory, sock=connected, ssl=tls, server_hostname=address.host))[0]
+        raise failure
 
     async def listen(
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
@@ -185,6 +211,18 @@ class RealStreams:
         for listening in server.sockets:
             keep_from_children(listening.fileno())
         return RealListener(server)
+
+
+async def _connected_socket(address: Address) -> socket.socket:
+    """Connect a socket. If uvloop did that itself, it would call the factory of the protocol first."""
+    raw = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
+    try:
+        raw.settimeout(0)
+        await asyncio.get_running_loop().sock_connect(raw, tuple(address))
+    except BaseException:
+        raw.close()
+        raise
+    return raw
 
 
 def _no_delay(transport: asyncio.BaseTransport) -> None:

@@ -135,7 +135,8 @@ class Founding:
         # The directories of the founders that belong to no cluster, and when they last greeted.
         self._sightings: dict[NodeId, tuple[int, Instant]] = {}
         self._is_listening = True
-        self._reminders: dict[NodeId, asyncio.Task[None]] = {}
+        # The reminders in progress, each with its receiver and its beginning.
+        self._reminders: dict[asyncio.Task[None], tuple[NodeId, Instant]] = {}
         links = context.links
         links.origin, links.check_origin, links.on_accepted = self._origin, self._check, self._on_accepted
         links.admissions = self._record.origin.admissions
@@ -216,9 +217,9 @@ class Founding:
 
     async def stop(self) -> None:
         """End the reminders."""
-        for task in self._reminders.values():
+        for task in self._reminders:
             task.cancel()
-        await asyncio.gather(*self._reminders.values(), return_exceptions=True)
+        await asyncio.gather(*self._reminders, return_exceptions=True)
 
     def describe(self, info: NodeInfo) -> None:
         """Add the cluster to a status."""
@@ -249,11 +250,14 @@ class Founding:
             return
         if config.audit or links.is_isolated or self.is_removed:
             return
-        self._reminders = {node: task for node, task in self._reminders.items() if not task.done()}
+        self._reminders = {task: details for task, details in self._reminders.items() if not task.done()}
+        # A reminder may take long on a slow link. The next one does not wait for it, because it may be stuck on a dead
+        # machine, and an emptied founder listens only briefly.
+        reminded = [node for node, began_at in self._reminders.values() if now < began_at + links.config.dial_timeout]
         for node, address in self._members.addresses().items():
-            if node < self._node and not links.is_up(node) and node not in self._reminders:
+            if node < self._node and not links.is_up(node) and node not in reminded:
                 reminder = remind(links, address, self._tls, partial(self._needs_reminder, node))
-                self._reminders[node] = self._context.env.background.spawn(reminder, f"remind {node}")
+                self._reminders[self._context.env.background.spawn(reminder, f"remind {node}")] = node, now
 
     def _needs_reminder(self, node: NodeId, hello: Hello) -> bool:
         if hello.node == node and hello.cluster == self._context.links.cluster:

@@ -191,9 +191,11 @@ def test_connections_without_a_greeting_time_out_and_are_limited() -> None:
             await asyncio.sleep(0.3)
             first = [one.is_lost for one in silent].count(True)
             await asyncio.sleep(3)
-            return [first, [one.is_lost for one in silent].count(True)]
+            while_crowded = [one.is_lost for one in silent].count(True)
+            await asyncio.sleep(6)
+            return [first, while_crowded, [one.is_lost for one in silent].count(True)]
 
-        assert world.run(call(), timeout=Duration(60 * 10**9)) == [3, 6]
+        assert world.run(call(), timeout=Duration(60 * 10**9)) == [3, 5, 6]
         assert net.parties[1].links._strangers == {}
 
 

@@ -15,7 +15,7 @@ import hiredis
 from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
 from quorate.client.identity import cluster_id_in
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
-from quorate.runtime import keep_from_children
+from quorate.runtime import keep_from_children, numeric_host
 
 log = logging.getLogger("quorate.client")
 
@@ -62,7 +62,10 @@ class Socket:
         self._reader = new_reader()
         self._timeout_s = timeout_s
         self._tls_errors = None if route.tls is None else _TLSErrors(route.tls, route.address.host)
-        self._socket = socket.create_connection(route.address, timeout_s)
+        host, port = route.address
+        if route.address == route.connection.address and route.connection.peer is not None:
+            host = numeric_host(route.connection.peer)  # a lookup could take seconds, and has no timeout
+        self._socket = socket.create_connection((host, port), timeout_s)
         keep_from_children(self._socket.fileno())
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -5,7 +5,7 @@ import contextlib
 import ssl
 from typing import Final
 
-from quorate.env import Env, parse_address
+from quorate.env import Env, look_up_any, parse_address
 from quorate.replication import NOT_YET, Hello, Links, Origin, Turn
 from quorate.server.config import Config
 
@@ -30,6 +30,7 @@ async def petition(
     try:
         await links.start(parse_address(config.listen.peer, "listen.peer"))
         links.set_peers(config.peer_addresses)
+        await look_up_any(env.streams, [at for node, at in config.peer_addresses.items() if node != env.node])
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PATIENCE_S):
                 await granted.wait()

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.client import Database
-from quorate.env import Address
+from quorate.env import Address, ConnectionAttempt, Step
 from quorate.kernel.errors import ConnectionLost, Overloaded, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
 from quorate.services.rpc.protection import NO_KEY, PortKey, pinning_context
@@ -16,6 +16,7 @@ from quorate.services.rpc.wire import TIMEOUT_S_MIN, Call, EnvClock, Framed, Req
 from quorate.services.telemetry import traceparent, tracestate
 
 CONNECT_S_MAX: Final = 2.0
+_STEP_TIMEOUTS_S: Final = dict.fromkeys(Step, CONNECT_S_MAX) | {Step.LOOKUP: 30.0}
 _SILENCE_S_MAX: Final = 5.0
 _UNSENT_BYTES_MAX: Final = 16 << 20
 
@@ -62,9 +63,10 @@ class Channels:
 
     async def _keep(self, address: Address, pin: str, channel: "_Channel") -> None:
         tls = self._tls or (pinning_context() if pin else None)
+        attempt = ConnectionAttempt(self._db.executor.env.streams, _STEP_TIMEOUTS_S)
         try:
-            async with asyncio.timeout(CONNECT_S_MAX):
-                await self._db.executor.env.streams.connect(address, lambda: channel, tls=tls)
+            async with attempt.limited():
+                await attempt.connect(address, lambda: channel, tls=tls)
             if pin and not channel.has_certificate(pin):
                 channel.transport.abort()
                 raise OSError("its certificate is not the registered one")
@@ -74,7 +76,7 @@ class Channels:
             finally:
                 channel.transport.abort()
         except OSError as cause:
-            channel.failure.set_result(str(cause) or "timed out")
+            channel.failure.set_result(str(cause) or attempt.describe(cause))
         finally:
             del self._channels[address, pin]
 
