@@ -10,10 +10,7 @@ from types import FunctionType
 
 import atheris
 
-from tests.fuzz.targets import MODULES, TARGETS, check, stretched
-
-# Instrumented code is slower.
-SLOWDOWN = 10
+from tests.fuzz.targets import MODULES, TARGETS, check, check_stretched
 
 
 def main(name, *options):
@@ -24,9 +21,9 @@ def main(name, *options):
             atheris.instrument_func(function)
 
     def run(data):
-        check(target, data, SLOWDOWN)
+        check(target, data)
         if zlib.crc32(data) % 256 == 0:
-            check(target, stretched(data), SLOWDOWN)
+            check_stretched(target, data)
 
     # A parser that trusts a length then raises MemoryError, instead of exhausting the machine.
     resource.setrlimit(resource.RLIMIT_DATA, (2 << 30, 2 << 30))

@@ -11,7 +11,6 @@ import io
 import json
 import sqlite3
 import struct
-import time
 import zlib
 from collections.abc import Callable
 from functools import cache, partial
@@ -46,14 +45,14 @@ from quorate.storage import MemoryDisk, blocks, chunks, inspect
 from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
 from quorate.transfer.importer import open_file
+from tests.costs import require_linear, require_within
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 
 m = etcd.messages
 # Separates the parts of an input for the formats with checksums.
 GAP = b"|~|"
 STRETCHED_BYTES = 32 << 10
-# A target parses its input several times. Linear parsers stay below a third of this bound.
-START_S, BYTE_S = 0.02, 20e-6
+COST_FACTOR_MAX = 30
 
 
 class Target(NamedTuple):
@@ -63,23 +62,18 @@ class Target(NamedTuple):
     words: list[bytes]
 
 
-def check(target, data, slowdown=1):
-    """Run a target within a bound on processor time."""
-    for _ in range(3):  # garbage collection and first imports also take time
-        started = time.thread_time()
-        target.run(data)
-        spent_s = time.thread_time() - started
-        if spent_s < slowdown * (START_S + BYTE_S * len(data)):
-            return
-    raise AssertionError(f"{spent_s:.2f} s for {len(data)} bytes that begin with {data[:200]!r}")
+def check(target, data):
+    """Run a target, and require that an input costs not much more than the valid ones do for the same length."""
+    factor = COST_FACTOR_MAX * max(1, len(data) / sum(map(len, target.seeds)))
+    require_within(factor, lambda: target.run(data), lambda: list(map(target.run, target.seeds)), repr(data[:200]))
 
 
-def stretched(data):
+def check_stretched(target, data):
     """Repeat a short part of an input many times, because more than linear time shows only on long inputs."""
     number = zlib.adler32(data)
     start = (number >> 16) % (len(data) + 1)
     part = data[start : start + 1 + number % 13] or b" "
-    return data[:start] + part * (STRETCHED_BYTES // len(part)) + data[start:]
+    require_linear(target.run, lambda size: data[:start] + part * (size // len(part)) + data[start:], STRETCHED_BYTES)
 
 
 def pieces(data):

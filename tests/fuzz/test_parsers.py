@@ -10,9 +10,9 @@ import apsw
 import pytest
 
 from quorate.sql.text import split_statements
-from tests.fuzz.targets import EDN, MODULES, SNAPSHOT, TARGETS, Target, check, stretched
+from tests.costs import require_linear
+from tests.fuzz.targets import EDN, MODULES, SNAPSHOT, TARGETS, Target, check, check_stretched
 
-BLANKS = b" \t" * 3_500
 POST = b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\n"
 CHUNKED = POST + b"Transfer-Encoding: chunked\r\n\r\n"
 NESTED = b"\x91" * 30_000 + b"\0"
@@ -24,11 +24,6 @@ def with_mark(mark):
 
 # Each of these once raised an exception or took too long.
 FOUND = {
-    "spaces in a header": ("http", b"GET / HTTP/1.0\r\nA: " + BLANKS + b"\1\r\n\r\n"),
-    "spaces before a zero byte": ("http", b"GET / HTTP/1.0\r\nA: " + BLANKS + b"\0\r\n\r\n"),
-    "a long head in one read": ("json-gateway", POST + b"A:" + 4 * BLANKS + b"\0\r\n\r\n"),
-    "spaces in a trailer": ("json-gateway", CHUNKED + b"0\r\nA:" + BLANKS + b"\0\r\n\r\n"),
-    "spaces after the size of a chunk": ("json-gateway", CHUNKED + b"1;" + BLANKS + b"\n\r\n"),
     "another type after an argument": ("resp", b"*2\r\n$3\r\nGETxx:1\r\n"),
     "a long array after an argument": ("resp", b"*2\r\n$3\r\nGETxx*99999999\r\n"),
     "long arrays within each other": ("resp", b"*9999\r\n" * 1_000),
@@ -44,7 +39,16 @@ FOUND = {
     "nested lists in a checkpoint": ("snapshot", SNAPSHOT.replace(b"\x92\x04\xa2OK", NESTED)),
     "nested lists in a mark": ("snapshot", with_mark(b"\x94\1\x91\x91\1\xc2" + NESTED)),
     "a mark with a text that is not UTF-8": ("snapshot", with_mark(b"\x94\1\x91\x91\1\xc2\xa1\xff")),
-    "spaces in a log line": ("histories", b"jepsen.util - 1 :" + 4 * BLANKS + b"x"),
+}
+# Each of these once took quadratic time, or looked so: the start, the repeated part, its count, and the end.
+REPETITIONS = {
+    "spaces in a header": ("http", b"GET / HTTP/1.0\r\nA: ", b" \t", 3_500, b"\1\r\n\r\n"),
+    "spaces before a zero byte": ("http", b"GET / HTTP/1.0\r\nA: ", b" \t", 3_500, b"\0\r\n\r\n"),
+    "a long head in one read": ("json-gateway", POST + b"A:", b" \t", 14_000, b"\0\r\n\r\n"),
+    "spaces in a trailer": ("json-gateway", CHUNKED + b"0\r\nA:", b" \t", 3_500, b"\0\r\n\r\n"),
+    "spaces after the size of a chunk": ("json-gateway", CHUNKED + b"1;", b" \t", 3_500, b"\n\r\n"),
+    "spaces in a log line": ("histories", b"jepsen.util - 1 :", b" \t", 14_000, b"x"),
+    "the beginnings of mail addresses": ("sql-documents", b"", b"a@", 4_000, b"b.org"),
 }
 
 
@@ -63,13 +67,22 @@ def test_valid_input_is_read_and_mutations_of_it_are_harmless(name):
     assert all(map(target.run, target.seeds))
     for number in range(150):
         data = mutated(target, rng)
-        check(target, stretched(data) if number % 50 == 0 else data)
+        if number % 50 == 0:
+            check_stretched(target, data)
+        else:
+            check(target, data)
 
 
 @pytest.mark.parametrize("case", FOUND)
 def test_what_once_failed_is_harmless(case):
     name, data = FOUND[case]
     check(TARGETS[name], data)
+
+
+@pytest.mark.parametrize("case", REPETITIONS)
+def test_a_long_repetition_takes_linear_time(case):
+    name, start, part, count, end = REPETITIONS[case]
+    require_linear(TARGETS[name].run, lambda size: start + part * size + end, count)
 
 
 def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
@@ -81,14 +94,14 @@ def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
             if character == ";" and apsw.complete(expected[-1]):
                 expected.append("")
         assert list(split_statements(text.splitlines(keepends=True))) == [one for one in expected if one.strip()]
-    check(
-        Target(lambda data: list(split_statements([data.decode()])), [], []), b"SELECT '%b';" % (b"&lt;" * 40_000), 0.1
-    )
+    require_linear(lambda text: list(split_statements([text])), lambda size: f"SELECT '{'&lt;' * size}';", 40_000)
 
 
-def test_the_bound_finds_a_quadratic_parser():
-    with pytest.raises(AssertionError, match="for 2000 bytes"):
-        check(Target(lambda data: [sum(data[start:]) for start in range(len(data))], [], []), bytes(2_000), 0.02)
+def test_the_comparisons_find_a_quadratic_parser_and_one_that_trusts_a_number():
+    with pytest.raises(AssertionError, match="8 times as much of the input"):
+        require_linear(lambda data: [sum(data[start:]) for start in range(len(data))], bytes, 3_000)
+    with pytest.raises(AssertionError, match="times as long"):
+        check(Target(lambda data: sum(range(int(data))), [b"1000"], []), b"5000000")
 
 
 @pytest.mark.parametrize("name", TARGETS)
