@@ -23,7 +23,7 @@ from quorate.lab.processes import Children
 from quorate.runtime import free_address
 from quorate.sqlcore import Layout, Record, decode
 from tests.releases import sql_client
-from tests.releases.trees import FOURTH, HERE, ROOT, THIRD, environment_of, run_python, source_tree
+from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -171,9 +171,10 @@ for _ in range(40):
 
 
 @pytest.mark.parametrize("is_node_old", [True, False])
-def test_typed_clients_of_this_and_the_fourth_release_share_tables_on_a_node_of_either(is_node_old, node):
-    fourth = source_tree(FOURTH)
-    node.start(fourth if is_node_old else ROOT)
+@pytest.mark.parametrize("release", [FOURTH, FIFTH])
+def test_typed_clients_of_this_and_an_earlier_release_share_tables_on_a_node_of_either(release, is_node_old, node):
+    earlier = source_tree(release)
+    node.start(earlier if is_node_old else ROOT)
     sql = node.open(dialect="postgresql", isolation_level=None)
     sql.execute("CREATE TABLE counter (id int PRIMARY KEY, n int CHECK (n > 0))")
     sql.execute(
@@ -182,7 +183,7 @@ def test_typed_clients_of_this_and_the_fourth_release_share_tables_on_a_node_of_
     )
     sql.execute("CREATE INDEX by_tags ON history USING gin (tags)")
     with ThreadPoolExecutor(3) as pool:
-        list(pool.map(lambda tree: run_python(tree, "-c", TYPED_WRITER, f"{node.url}/app"), [fourth, ROOT, ROOT]))
+        list(pool.map(lambda tree: run_python(tree, "-c", TYPED_WRITER, f"{node.url}/app"), [earlier, ROOT, ROOT]))
     assert sql.execute("SELECT half * 2 FROM history ORDER BY id").fetchall() == [(n,) for n in range(1, 121)]
     assert sql.execute("SELECT half FROM history WHERE tags @> '{8}'").fetchall() == [(4,)]
     assert sql.execute("PRAGMA integrity_check").fetchall() == [("ok",)]

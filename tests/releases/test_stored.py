@@ -11,9 +11,11 @@ from rich.console import Console
 import quorate
 from quorate.backups.backup import restore_snapshot
 from quorate.kernel import FORMAT
+from quorate.lab.processes import program
+from quorate.lab.systems.postgres import debian_places
 from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml
-from tests.releases.trees import FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python, source_tree
+from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -70,6 +72,18 @@ def test_all_data_of_the_fourth_release_is_read(source, check_count, tmp_path):
     shutil.rmtree(directory)
 
 
+@pytest.mark.parametrize(("source", "check_count"), [("embedded", 115), ("cluster", 346), ("restored", 204)])
+def test_all_data_of_the_fifth_release_is_read(source, check_count, tmp_path):
+    """Its cluster has open tickets and half-done runs beside PostgreSQL, which today's workers must finish."""
+    if source == "cluster":
+        program("initdb", package="postgresql", more=debian_places())
+    shutil.unpack_archive(HERE / f"stored-{FIFTH}.tar.xz", tmp_path, filter="data")
+    directory = tmp_path / f"stored-{FIFTH}"
+    output = run_python(ROOT, "-m", "tests.releases.fifth.sources", "verify", directory, source, cwd=ROOT)
+    assert output.decode().splitlines() == [f"{check_count} checks passed, 0 failed"]
+    shutil.rmtree(directory)
+
+
 @pytest.mark.parametrize(
     ("name", "place", "word"),
     [
@@ -81,6 +95,8 @@ def test_all_data_of_the_fourth_release_is_read(source, check_count, tmp_path):
         (f"logged-{THIRD}", "cluster", b"{log-dropped}"),
         (f"stored-{FOURTH}", "embedded", b"raw-log"),
         (f"stored-{FOURTH}", "cluster", b"raw-log"),
+        (f"stored-{FIFTH}", "embedded", b"typed-log"),
+        (f"stored-{FIFTH}", "cluster", b"typed-log"),
     ],
 )
 def test_a_fixture_has_writes_that_only_its_log_holds(name, place, word):
@@ -91,7 +107,7 @@ def test_a_fixture_has_writes_that_only_its_log_holds(name, place, word):
     assert holders == {"wal"}
 
 
-@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3), (FOURTH, 4)])
+@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3), (FOURTH, 4), (FIFTH, 5)])
 def test_a_store_of_a_release_and_its_snapshot_get_the_newest_format(commit, old_format, tmp_path):
     async def require_newest(directory):
         async with quorate.open(directory) as db:

@@ -24,7 +24,7 @@ from quorate.runtime import free_address
 from quorate.services import step, workflow
 from tests.releases import invoices
 from tests.releases.shelves import Shelves
-from tests.releases.trees import FOURTH, ROOT, SECOND, THIRD, environment_of, run_python, source_tree
+from tests.releases.trees import FIFTH, FOURTH, ROOT, SECOND, THIRD, environment_of, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
@@ -37,7 +37,7 @@ keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] }
 keyspaces.books = { placement = { by = "range" } }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
-RELEASES = {1: "0.1.0", 2: "0.2.0+08a2ed9", 3: "0.2.0+b6904740", 4: "0.3.0"}
+RELEASES = {1: "0.1.0", 2: "0.2.0+08a2ed9", 3: "0.2.0+b6904740", 4: "0.3.0", 5: "0.4.0"}
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
 
 
@@ -248,6 +248,22 @@ async def roll_with_killed_leaders(cluster, rollout, db, previous):
     await require_long_script(cluster, db, 2)
 
 
+async def roll_within_a_format(cluster, rollout, db, previous):
+    """Each version leads the other and is killed as the leader. Nothing is finalized, so a node can always go back."""
+    await roll(cluster, rollout, db, ROOT, 1)
+    assert await cluster.versions() == [
+        f"version {RELEASES[FORMAT]} (node 2 3); format {FORMAT}",
+        f"version {quorate.__version__} (node 1); format {FORMAT}",
+    ]
+    for run_count, (node, tree) in enumerate([(1, ROOT), (2, previous)], 1):
+        await db.executor.admin([b"TRANSFER", b"%d" % node])
+        await require_long_script(cluster, db, run_count)
+        cluster.start(node, tree)
+        await cluster.serve()
+    await roll(cluster, rollout, db, ROOT, 2, 3)
+    await roll(cluster, rollout, db, previous, 1)
+
+
 async def roll_often(cluster, rollout, db, previous):
     await roll(cluster, rollout, db, ROOT, 1)
     await require_refusal_to_finalize(cluster, db)
@@ -269,6 +285,7 @@ async def roll_often(cluster, rollout, db, previous):
 @pytest.mark.parametrize(
     ("commit", "old_format", "change_versions"),
     [
+        (FIFTH, 5, roll_within_a_format),
         (FOURTH, 4, roll_with_killed_leaders),
         (THIRD, 3, roll_once),
         (SECOND, 2, roll_once),
