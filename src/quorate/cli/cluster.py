@@ -1,6 +1,8 @@
 """Commands that run nodes and administer a cluster."""
 
+import contextlib
 import json
+import time
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -11,10 +13,12 @@ from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.cli.problems import cluster_ids, find_problems, line_of
-from quorate.kernel.errors import IndefiniteError, Refused, Unreachable
+from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable
 
 ASK_TIMEOUT_S = 10.0
 _KILL_TIMEOUT_S = 5.0
+# How often a member is asked, 200 ms apart, whether a new node has told it about its logins.
+_NOTICE_ATTEMPT_COUNT = 15
 # Two releases report the same version. The newest format that they support tells them apart.
 _RELEASES = {("0.2.0", 2): "0.2.0+08a2ed9", ("0.2.0", 3): "0.2.0+b6904740"}
 
@@ -198,6 +202,25 @@ def add_member(
     """Add a running node (started with join = true) as a learner; it becomes a voter when it has caught up."""
     access.ask(b"MEMBERS", b"SPARE" if spare else b"ADD", str(node).encode(), peer.encode(), redis.encode())
     echo(f"node {node} is now a {'spare' if spare else 'voter'}")
+    _warn_of_missing_logins(access, node, redis)
+
+
+def _warn_of_missing_logins(access: Access, node: int, redis: str = "") -> None:
+    """Say which settings of the logins a new node lacks. The node is added by now, so this never fails."""
+    with contextlib.suppress(QuorateError):
+        for _ in range(_NOTICE_ATTEMPT_COUNT):
+            status = json.loads(access.ask(b"STATUS", timeout=2.0))
+            by_node = status.get("missing_login_keys")
+            if by_node is None or str(node) in by_node:
+                break
+            time.sleep(0.2)
+        if keys := (by_node or {}).get(str(node)):
+            advice = f"copy these from the file of node {status['node']}, and restart node {node}"
+            echo(f"warning: the file of node {node} lacks {', '.join(keys)}; {advice}", err=True)
+        elif by_node is None and redis:  # the member is open or of an earlier release, so only the new node may know
+            status = json.loads(access._replace(at=redis).ask(b"STATUS", timeout=2.0))
+            for problem in status.get("login_problems", ()):
+                echo(f"warning: node {status['node']}: {problem}", err=True)
 
 
 @members.command("replace")
@@ -221,6 +244,7 @@ def replace_member(
         else f"; the cluster removes node {old} when its data has moved (see `quorate cluster members`)"
     )
     echo(f"node {successor} has replaced node {old}{rest}")
+    _warn_of_missing_logins(access, successor, redis)
 
 
 @members.command("add-edge")
@@ -233,6 +257,7 @@ def add_edge(
     """Add a node (with join = true) that shares only multi-leader keyspaces. It never votes, and may be offline."""
     access.ask(b"MEMBERS", b"EDGE", str(node).encode(), peer.encode())
     echo(f"node {node} is now an edge node")
+    _warn_of_missing_logins(access, node)
 
 
 @members.command("remove")

@@ -151,6 +151,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     protect_calls: str = "off"
     # Where the node's file would let in more clients than the cluster does.
     login_problems: list[str] = []
+    # For each peer that has told: the keys of this file that keep strangers out, and that its file lacks. None on a
+    # node that needs no password.
+    missing_login_keys: dict[NodeId, list[str]] | None = None
     # Where the files of other nodes prevail over this one.
     overruled_settings: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.

@@ -5,8 +5,21 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.kernel import Instant
+from quorate.server.config import Config
 from quorate.server.part import Lanes, PartContext, Send
+from quorate.server.raft_part import Replica
 from quorate.store import Caller, Command, ReplyError
+
+
+def why_unconfirmed(config: Config, first: Replica) -> str | None:
+    """Return why a node that joins still holds requests after its first greeting; None if it does not.
+
+    Only when the leader has written to it does it know whether the cluster lets strangers in (`peer_logins.py`).
+    """
+    may_be_edge = any(keyspace.is_multi_leader for keyspace in config.keyspaces.values())
+    if config.join and not may_be_edge and not first.configuration.members:
+        return "it has not been added yet; run `quorate cluster members add`"
+    return None
 
 
 class EarlyRequests:
@@ -35,7 +48,7 @@ class EarlyRequests:
 
     def _refuse_oldest(self) -> None:
         *_, caller = self._held.popleft()
-        caller.complete(ReplyError("UNREACHABLE", f"nothing was done: {self._why()}"))
+        caller.complete(ReplyError("UNREACHABLE", f"nothing was done: {self._why() or 'the node was not ready'}"))
         caller.flush()
 
     def look(self) -> None:
@@ -53,5 +66,9 @@ class EarlyRequests:
     def stop(self) -> None:
         """Refuse all requests, also later ones."""
         self._is_stopped = True
+        self.refuse_held()
+
+    def refuse_held(self) -> None:
+        """Refuse the requests that are held now."""
         while self._held:
             self._refuse_oldest()

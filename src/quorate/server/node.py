@@ -26,7 +26,7 @@ from quorate.server.backup_relay import BackupRelay
 from quorate.server.checkpoints import Checkpoints
 from quorate.server.config import AUDIT_GROUP, Config, parse_address
 from quorate.server.deleting_settings import report_settings
-from quorate.server.early_requests import EarlyRequests
+from quorate.server.early_requests import EarlyRequests, why_unconfirmed
 from quorate.server.eviction_view import EvictionView
 from quorate.server.exports import Exports
 from quorate.server.formats import Formats
@@ -128,6 +128,7 @@ class Node:
         self.healer: Healer | None = None
         self._client_tls = client_tls
         self._early: EarlyRequests | None = None
+        self.refuse_early_requests: Callable[[], None] = lambda: None
         self._context: PartContext | None = None
         self._chooser: Chooser | Gate | None = None
         self.gate: Gate | None = None
@@ -228,19 +229,26 @@ class Node:
         await founding.start(self.listening_span, self.why_not_new)
         self.on_look += healer.start()
         self.on_look.append(lambda: self._exports.keep_until_archived() if self.config.backups.repository else None)
-        if founding.refusal is not None:
-            early = self._early = EarlyRequests(self.context, self._lanes, lambda: founding.refusal)
+
+        def why_held() -> str | None:
+            return founding.refusal or why_unconfirmed(self.config, self.first)
+
+        if why_held() is not None:
+            early = self._early = EarlyRequests(self.context, self._lanes, why_held)
+            self.refuse_early_requests = early.refuse_held
             lanes, self._lanes = self._lanes, early.lanes
 
             def maybe_serve() -> None:
                 early.is_refusing = founding.is_rejoining and founding.refusal is not None
-                if founding.refusal is None:
+                if why_held() is None:
                     early.release()
                     self._lanes = lanes
 
             healer.rejoin.on_changed = maybe_serve
             maybe_serve()
             self.on_look.append(early.look)
+            if self.config.join:
+                self.on_look.append(maybe_serve)
 
     def _open_keyspaces(self, stored: StoredKeys) -> None:
         """Open the keyspaces and the lanes to all parts. Raise ConfigError if that would hide stored keys."""

@@ -99,6 +99,7 @@ class Server:
             self.node.on_info.append(self._describe_calls)
             self.node.on_info.append(lambda info: describe_tickets(self.node, info))
         if self._logins is not None:
+            self._logins.on_http_login = self._configure_http
             self._logins.start()
         self.node.on_info.append(self._describe_deadlines)
         if config.access.trail_key:
@@ -133,7 +134,7 @@ class Server:
             self._dns = DNSServer(env, catalog, self.node.tracer, config.access.dns_networks)
             self.dns_address = await self._dns.start(parse_address(listen.dns, "listen.dns"), self.tls("dns"))
         if listen.http:
-            http = _http_config(config)
+            http = self._http_config()
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.tracer = self.node.tracer
             self._http.users = self.users
@@ -193,12 +194,20 @@ class Server:
             self._logins.reload()
         if self._resp is not None:
             self._resp.reconfigure(_resp_config(config))
-        if self._http is not None:
-            self._http.config = _http_config(config)
+        self._configure_http()
         if self._etcd is not None:
             self._etcd.held_bytes_max = config.limits.all_clients_bytes_max
         for listener in self.on_reload:
             listener(config)
+
+    def _http_config(self) -> HttpConfig:
+        config = self.node.config
+        closed = config.access.http_login if self._logins is None else self._logins.http_login
+        return HttpConfig(password=config.http_password, closed=closed, reaches_data=_http_reaches_data(config))
+
+    def _configure_http(self) -> None:
+        if self._http is not None:
+            self._http.config = self._http_config()
 
     def _changes_missed(self) -> None:
         """Check blocked clients again, and close the connections of watches, because they have missed changes."""
@@ -263,11 +272,6 @@ class Server:
             await self.node.stop()
         finally:
             self.on_stopped()
-
-
-def _http_config(config: Config) -> HttpConfig:
-    closed = config.access.http_login
-    return HttpConfig(password=config.http_password, closed=closed, reaches_data=_http_reaches_data(config))
 
 
 def _http_reaches_data(config: Config) -> bool:

@@ -10,6 +10,7 @@ from quorate.client import Connection
 from quorate.doors.access import passwords
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
+from quorate.server import peer_logins
 from quorate.server.config.schema import Access
 from quorate.server.file_logins import FileLogins
 from quorate.sim import World
@@ -92,10 +93,44 @@ def test_passwords_are_turned_on_and_off_one_node_at_a_time(bed, way):
         assert bed.alerting() == []
 
 
-def test_a_node_that_never_had_a_password_stays_open_and_is_reported(bed):
-    bed.edit_and_wait([1, 2], default="off")
-    bed.edit_and_wait([3], "lost disk")
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_a_node_that_never_had_a_password_is_closed_from_its_next_start(bed, way):
+    bed.edit_and_wait([1, 2], password="secret")
     assert (bed.serving(), bed.alerting()) == ([3], [3])
+    bed.edit_and_wait([3], way)
+    assert (bed.serving(), bed.serving("secret"), bed.alerting()) == ([], ALL, [3])
+    bed.edit_and_wait([1, 2])
+    assert (bed.serving(), bed.alerting()) == (ALL, [])
+
+
+def test_a_forgotten_node_closes_in_the_end_but_one_closed_node_closes_no_other(bed, monkeypatch):
+    monkeypatch.setattr(peer_logins, "CLOSING_MINUTE_COUNT", 0.1)
+    bed.edit_and_wait([1], default="off")
+    bed.edit_and_wait([2], "power cut")
+    bed.wait(7)
+    assert bed.serving() == [2, 3]
+    bed.edit_and_wait([2], default="off")
+    assert bed.serving() == [3]
+    bed.wait(5)
+    assert (bed.serving(), bed.alerting()) == ([], [3])
+
+
+def test_a_forgotten_node_starts_closed_without_its_peers(bed):
+    bed.edit_and_wait([1, 2], password="secret")
+    for node in (1, 2):
+        bed.host_of(node).power_cut()
+    bed.edit(3, "power cut")
+    bed.wait(2)
+    assert bed.servers[3].users.anonymous() is None
+
+
+def test_a_node_that_an_earlier_release_left_open_closes_at_its_start(bed):
+    bed.edit_and_wait([1, 2], password="secret")
+    bed.host_of(3).power_cut()
+    bed.host_of(3).disk.install({"logins.json": b'{"format":1,"needs_password":false,"users":{}}'})
+    bed.host_of(3).restart()
+    bed.wait(2)
+    assert (bed.serving(), bed.serving("secret")) == ([], ALL)
 
 
 def test_a_majority_without_its_passwords_waits_for_the_last_member(bed):

@@ -160,7 +160,7 @@ class Users:
         if self.is_immediate(name):
             return self.log_in_now(name, password, address)
         if name == "default" and self.is_password_unknown:  # a client would take a refusal for a wrong password
-            raise Overloaded("the file of this node has lost its password; use another node")
+            raise Overloaded("the file of this node has lost its password or never had one; use another node")
         if self.table is not None and name not in self.configured:
             await self.table.catch_up()
         return self._conclude(name, await self.verify(self._hashes(name), password, address, name), address)
