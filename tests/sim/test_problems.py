@@ -22,6 +22,8 @@ def test_problems_come_and_go():
             bed.host_of(node).power_cut()
         bed.wait(3)
         assert alerts(bed, 1) == {"NoLeader", "PeerUnreachable"}
+        texts = [problem["text"] for problem in json.loads(bed.ask(1, "QUORATE.STATUS", "problems"))["problems"]]
+        assert len([text for text in texts if text.endswith(": the TCP connection timed out")]) == 2
         for node in (2, 3):
             bed.host_of(node).restart()
         bed.wait(3)

@@ -40,6 +40,8 @@ class PeerInfo(msgspec.Struct, kw_only=True):
     # Highest log index known to be on its disk; 0 if this node is not the leader.
     match_index: LogIndex
     is_learner: bool = False
+    # The step in which this node's last attempt to connect to it has failed, if this node is the one that connects.
+    obstacle: str = ""
 
 
 class KeyspaceInfo(msgspec.Struct, kw_only=True):

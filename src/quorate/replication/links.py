@@ -273,13 +273,12 @@ class Links:
 
     # -- connections --------
 
-    def obstacles(self) -> dict[NodeId, str]:
-        """Return why the latest attempt has failed, for each peer that this node cannot connect to."""
-        return {
-            node: _obstacle(node, dialing)
-            for node, dialing in self._dialings.items()
-            if dialing.failure and node not in self._connections
-        }
+    def obstacle_to(self, node: NodeId) -> str:
+        """Return why this node cannot connect to a peer; "" if there is a link, or the peer is the one to connect."""
+        dialing = self._dialings.get(node)
+        if dialing is None or not dialing.failure or node in self._connections:
+            return ""
+        return f"cannot connect to node {node} at {dialing.address}: {dialing.failure}"
 
     async def _dial(self, node: NodeId) -> None:
         delay_ns, dialing = float(self.config.retry_delay_min), self._dialings[node]
@@ -291,8 +290,9 @@ class Links:
                     if not connection.is_greeted:
                         raise ConnectionError(connection.refusal or "the peer closed the connection; see its log")
             except OSError:
-                if dialing.is_worth_reporting and not connection.refusal and not self.is_isolated:
-                    self.log_rarely(_obstacle(node, dialing), level=logging.WARNING)
+                obstacle = self.obstacle_to(node)
+                if obstacle and dialing.is_worth_reporting and not connection.refusal and not self.is_isolated:
+                    self.log_rarely(obstacle, level=logging.WARNING)
                 connection.close()
                 # After a pause, the greeting and the timeout can arrive together. uvloop then reports no loss.
                 connection.connection_lost(None)
@@ -441,10 +441,6 @@ class Links:
         if not self._is_stopped:
             for handler in self._on_lost:
                 handler(node)
-
-
-def _obstacle(node: NodeId, dialing: Dialing) -> str:
-    return f"cannot connect to node {node} at {dialing.address}: {dialing.failure}"
 
 
 class _Connection(asyncio.Protocol):

@@ -87,6 +87,8 @@ def _of_replication(overview: Overview) -> Iterator[Problem]:
     if lag_count > _LAG_COUNT_MAX and info.role != "witness":
         yield Problem(f"it is {lag_count:,} entries behind its log", "QuorateApplyLag")
     for peer in info.peers:
+        if peer.obstacle:
+            yield Problem(peer.obstacle, "QuoratePeerUnreachable")
         if peer.match_index and (missing_count := info.commit_index - peer.match_index) > _LAG_COUNT_MAX:
             yield Problem(f"node {peer.node} lacks {missing_count:,} committed entries", "QuorateReplicaBehind")
 

@@ -82,6 +82,7 @@ def node_info(members: Members) -> NodeInfo:
                 reachable=first.context.links.is_up(peer),
                 match_index=first.machine.match_index_of(peer),
                 is_learner=peer in first.configuration.learners,
+                obstacle=first.context.links.obstacle_to(peer),
             )
             for peer in members.peers()
         ],

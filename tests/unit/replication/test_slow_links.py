@@ -54,7 +54,7 @@ def test_nodes_connect_and_stay_connected_over_a_slow_link(tls, has_tls, round_t
 
         assert [nodes[0][0][0].is_up(NodeId(2)), nodes[1][0][0].is_up(NodeId(1))] == [True, True]
         assert [len(lost) for _, lost in nodes] == lost_counts
-        assert nodes[0][0][0].obstacles() == {}
+        assert nodes[0][0][0].obstacle_to(2) == ""
 
 
 @pytest.mark.parametrize("partition_s", range(20, 26))
@@ -64,7 +64,7 @@ def test_a_link_returns_soon_after_a_long_partition(partition_s):
         world.run_for(seconds(1))
         world.links.cut.update({(1, 2): None, (2, 1): None})
         world.run_for(seconds(partition_s))
-        assert "the TCP connection timed out" in first[0].obstacles()[2]
+        assert "the TCP connection timed out" in first[0].obstacle_to(2)
 
         world.links.cut.clear()
         world.run_for(seconds(2.1))
@@ -97,7 +97,7 @@ def test_the_log_names_the_step_that_fails_once_a_minute(tls, caplog, peer, list
         world.host("n2").start(listen)
         world.run_for(seconds(50))
 
-        obstacle = first[0].obstacles()[2]
+        obstacle = first[0].obstacle_to(2)
         assert obstacle.startswith(f"cannot connect to node 2 at {peer}:{PORT}: {words}")
         assert caplog.messages == [f"node 1: {obstacle}"]
 

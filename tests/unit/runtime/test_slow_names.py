@@ -78,7 +78,7 @@ def test_nodes_connect_with_a_slow_name_server_and_later_do_not_wait_for_it(name
         for host in hosts:
             host.start(main)
         world.run_for(seconds(delay_s - 1))
-        assert started[1].obstacles()[2].endswith("the lookup of the name timed out")
+        assert started[1].obstacle_to(2).endswith("the lookup of the name timed out")
         assert names.lookup_count == 1
         world.run_for(seconds(2))
         assert started[1].is_up(NodeId(2))
