@@ -10,6 +10,7 @@ import fcntl
 import os
 import re
 import resource
+import select
 import signal
 import socket
 import struct
@@ -376,6 +377,14 @@ def keep_alive(connection: socket.socket, *, idle_s: int, interval_s: int, count
     for name, value in {idle_name: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": count}.items():
         if hasattr(socket, name):
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def has_peer_left(connection: socket.socket) -> bool:
+    """Return whether the peer has closed a connection or its probes have failed, also if data is still unread."""
+    poller = select.poll()
+    # Linux has a flag of its own for the peer's close. Other systems report it as POLLHUP.
+    poller.register(connection, select.POLLHUP | getattr(select, "POLLRDHUP", 0))
+    return bool(poller.poll(0))
 
 
 def first_ephemeral_port() -> int:

@@ -134,6 +134,7 @@ class RemoteExecutor:
         self._addresses = addresses
         self._user = user
         self._password = password
+        self.connection_name = ""  # for CLIENT LIST; set it before the first request
         self._tls = tls
         self._database = 0
         self._identity = ClusterIdentity()
@@ -180,6 +181,7 @@ class RemoteExecutor:
         addresses = list(self._addresses)
         other = RemoteExecutor(env, addresses, user=self._user, password=self._password, timeout=timeout, tls=self._tls)
         other._identity, other._obstacles = self._identity, self._obstacles
+        other.connection_name = self.connection_name
         return other
 
     def in_database(self, number: int) -> "RemoteExecutor":
@@ -438,7 +440,8 @@ class RemoteExecutor:
                 status = msgspec.json.decode(reply, type=_Status)
                 self._learn_keyspaces(status)
                 if connection is self._connection and self._address is not None:
-                    self.route = Route(connection, self._address, self._tls, hello(self._user, self._password))
+                    greeting = hello(self._user, self._password, self.connection_name)
+                    self.route = Route(connection, self._address, self._tls, greeting)
                 members = [address for peer in status.peers if (address := to_address(peer.address))]
                 if not set(members) <= set(self._addresses):
                     self.env.rng.shuffle(members)  # so that clients spread over the other nodes if this one fails
@@ -489,7 +492,7 @@ class RemoteExecutor:
         try:
             async with self._obstacles.noted(address), asyncio.timeout(max(0, left_ns) / 1e9), attempt.limited():
                 connection = await Connection.open(
-                    attempt, address, user=self._user, password=self._password, tls=self._tls
+                    attempt, address, user=self._user, password=self._password, tls=self._tls, name=self.connection_name
                 )
                 with contextlib.ExitStack() as failed:
                     failed.callback(connection.close)

@@ -40,10 +40,11 @@ def new_reader() -> hiredis.Reader:
     return hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY)
 
 
-def hello(user: str, password: str) -> list[bytes]:
-    """Return the first request of a connection."""
+def hello(user: str, password: str, name: str = "") -> list[bytes]:
+    """Return the first request of a connection. `name` is the one that CLIENT LIST shows."""
     auth = [b"AUTH", user.encode(), password.encode()] if password or user != "default" else []
-    return [b"HELLO", b"3", *auth]
+    naming = [b"SETNAME", name.encode()] if name else []
+    return [b"HELLO", b"3", *auth, *naming]
 
 
 class Connection(asyncio.Protocol):
@@ -79,6 +80,7 @@ class Connection(asyncio.Protocol):
         password: str = "",
         tls: ssl.SSLContext | None = None,
         on_push: Callable[[list[Any]], None] | None = None,
+        name: str = "",
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
         connection = cls() if on_push is None else cls(on_push)
@@ -88,7 +90,7 @@ class Connection(asyncio.Protocol):
         except OSError as cause:
             raise Unreachable(f"no node answers at {address}: {cause}") from cause
         try:
-            connection.cluster_id = cluster_id_in(await connection.request(hello(user, password)))
+            connection.cluster_id = cluster_id_in(await connection.request(hello(user, password, name)))
         except BaseException as cause:
             connection.close()
             if isinstance(cause, Refused) and str(cause).startswith("HELLO must be called"):  # the text of Redis

@@ -6,6 +6,8 @@ import msgspec
 
 NUMBER_BYTES: Final = 8
 """The node passes each socket with a number of this size. Later messages name the connection by that number."""
+CONNECTION_NAME: Final = "postgresql-port"
+"""CLIENT LIST shows this name for the connections that the processes of the port have to the Redis port."""
 
 
 class PortSettings(msgspec.Struct, frozen=True):
@@ -21,3 +23,5 @@ class PortSettings(msgspec.Struct, frozen=True):
     memory_bytes_max: int
     # Temporary files leave this much of their disk.
     free_bytes_min: int
+    # `CONNECTION_NAME`, a colon and a secret. By this name the node knows the connections of its own port.
+    connection_name: str = ""

@@ -15,18 +15,21 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from quorate.common.port_channel import NUMBER_BYTES, PortSettings
+from quorate.common.port_channel import CONNECTION_NAME, NUMBER_BYTES, PortSettings
 from quorate.doors.access import Login
 from quorate.env import Address, parse_address
 from quorate.kernel.errors import QuorateError
 from quorate.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.process.backup_process import next_message, send_message
 from quorate.server import Server
-from quorate.store import NodeInfo, access
+from quorate.store import NodeInfo, User, access
 
 _SILENCE_S_MAX: Final = 60
 _EXIT_S_MAX: Final = 3
+_DATABASE_PREFIX: Final = b"quorate:sql:"
 _BACKLOG_COUNT: Final = 1_024
+_RESERVED_SESSION_COUNT: Final = 3
+"""Administrators get this many beyond the limit. PostgreSQL's `superuser_reserved_connections` has the same default."""
 
 
 class PortProcessError(Exception):
@@ -82,6 +85,7 @@ def _settings_of(server: Server) -> PortSettings:
         needs_certificate=config.tls.redis and "redis" not in config.tls.optional_on,
         memory_bytes_max=config.limits.postgresql_memory_bytes_max,
         free_bytes_min=config.storage.free_bytes_min,
+        connection_name=server.users.port_connection_name,
     )
 
 
@@ -95,6 +99,7 @@ class PostgresqlPort:
         self._listener = listener
         self._children: list[_PortChild] = []
         self._numbers = itertools.count(1)
+        server.users.port_connection_name = f"{CONNECTION_NAME}:{secrets.token_hex(16)}"
         self._settings = _settings_of(server)
         self._is_closed = False
         self._node.on_look.append(self._follow_changes)
@@ -204,6 +209,9 @@ class PostgresqlPort:
             case ["needs password", name]:
                 user = self._server.users.all.get(name)
                 answer = user is None or access.NO_PASSWORD not in user.hashes
+            case ["has a database", name]:
+                user = self._server.users.all.get(name)
+                answer = user is not None and any(_DATABASE_PREFIX in grant.glob.prefix for grant in user.keys.values())
             case ["log in", *details]:
                 answer = await self._log_in(child, number, *details)
             case ["cancel", key]:
@@ -227,12 +235,21 @@ class PostgresqlPort:
             login = await users.log_in(name, password.encode(), host)
         except QuorateError as cause:
             return "57P03", str(cause)
-        if login is None:
+        if login is None or (user := users.current(login)) is None:
             return "28P01", f'password authentication failed for user "{name}"'
+        if reason := self._why_no_room(user):
+            return "53300", reason
+        child.connections[number] = _Admitted(login, user, database, cancel_key)
+        return None
+
+    def _why_no_room(self, user: User) -> str | None:
+        names = [session.login.name for _, _, session in self._sessions()]
+        if 0 < (user_count_max := user.limits["maxconnections"]) <= names.count(user.name):
+            return f'too many connections for role "{user.name}": its maxconnections is {user_count_max}'
         count_max = self._node.config.limits.postgresql_session_count_max
-        if len(self._sessions()) >= count_max:
-            return "53300", f"sorry, too many clients already: limits.postgresql_session_count_max is {count_max}"
-        child.connections[number] = _Admitted(login, users.current(login), database, cancel_key)
+        reserved_count = _RESERVED_SESSION_COUNT if user.may_run("quorate.sqlkill") else 0
+        if len(names) >= count_max + reserved_count:
+            return f"sorry, too many clients already: limits.postgresql_session_count_max is {count_max}"
         return None
 
 

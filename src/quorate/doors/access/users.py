@@ -105,6 +105,8 @@ class Users:
         self.on_replaced: Callable[[], None] = lambda: None
         # Whether `default` needs a password that this node has yet to learn from a peer.
         self.is_password_unknown = False
+        # The secret name of the connections that this node's PostgreSQL port makes for its sessions; empty without it.
+        self.port_connection_name = ""
         # By reason, object and user; the newest last.
         self.denials: dict[tuple[str, str, str], Denial] = {}
         self.denied_count = 0

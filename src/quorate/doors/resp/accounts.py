@@ -79,6 +79,14 @@ class Account:
             and not (self.checks_quotas and spec.is_write)
         }
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the user has its `maxconnections`, without those that the PostgreSQL port has made for it."""
+        count_max = self.user.limits["maxconnections"]
+        if not count_max or len(self.connections) < count_max:
+            return False
+        return len([connection for connection in self.connections if not _is_of_port(connection)]) >= count_max
+
     def may_see(self, change: Change) -> bool:
         """Return whether the user may be told about a change."""
         user, areas = self.user, self.guard.areas
@@ -129,7 +137,7 @@ class Accounts:
         if user is not None:
             account = self._accounts.get(user.name) or Account(self._clock, self._users, user)
             self._accounts[user.name] = account
-            if account is not connection.account and 0 < user.limits["maxconnections"] <= len(account.connections):
+            if account is not connection.account and account.is_full and not _is_of_port(connection):
                 self._refusals.refused_count += 1
                 return ReplyError("ERR", f"max number of clients reached for user {user.name}")
         if account is not connection.account:
@@ -162,6 +170,10 @@ class Accounts:
                         connection.abort()
             if not account.connections:
                 del self._accounts[name]
+
+
+def _is_of_port(connection: AccountHolder) -> bool:
+    return connection.session is not None and connection.session.is_of_port
 
 
 def _has_standing_requests(connection: AccountHolder) -> bool:

@@ -32,6 +32,7 @@ class Session:
         "is_dirty",
         "is_executing",
         "is_muted",
+        "is_of_port",
         "is_skipping",
         "is_tracking",
         "kept_name_bytes",
@@ -67,6 +68,8 @@ class Session:
         self.task: asyncio.Task[Any] | None = None
         self.recorded: Request | None = None
         # CLIENT REPLY: no replies are sent / none for the next request / none for the current request.
+        # Whether the PostgreSQL port of this node has made it. That port counts its sessions against `maxconnections`.
+        self.is_of_port = False
         self.is_muted = False
         self.skips_next = False
         self.is_skipping = False

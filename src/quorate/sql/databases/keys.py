@@ -122,6 +122,19 @@ class DefaultKeys:
         write.add_to(tx)
 
 
+class NoKeys(DefaultKeys):
+    """The default keyspace as a user without the right to read sees it: empty."""
+
+    async def get(self, key: bytes) -> bytes | None:
+        """Return no value."""
+        del key
+        return None
+
+    async def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return no values."""
+        return [None] * len(keys)
+
+
 class RangeKeys:
     """A keyspace in ranges."""
 

@@ -29,6 +29,8 @@ from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.databases.joined import JoinedSession, Participant
 from quorate.sql.databases.joined_connection import EngineOwner, JoinedDatabase
 from quorate.sql.databases.joined_sources import check_cluster, joined_attempt
+from quorate.sql.databases.keys import NoKeys
+from quorate.sql.databases.page_cache import PageCache
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store, cache_of, list_names, store_of
 from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL
@@ -162,6 +164,17 @@ def open_(  # noqa: D417  (the other keywords are those of sqlite3)
     if isinstance(source, App):
         opened._app = source
     return _in_dialect(opened, dialect, collation)
+
+
+def open_empty(source: SyncDatabase, name: str) -> Database:
+    """Open a typed connection that sees a database as empty, without reading it. It needs no right."""
+    place = _place_of(source, name)
+    store = Store(place.db, "", name, PageCache())
+    store.pages.keys = NoKeys(place.db)
+    timeout_s, driven = _limits(place, READ_COMMITTED, None, None, None)
+    assert driven is not None, "it has a level"
+    session = PinnedSession(place.runner, store, timeout_s, driven)
+    return _in_dialect(Database(session, check_same_thread=False, isolation_level=None), "postgresql", "")
 
 
 async def _check_within(store: Store, timeout_s: float) -> None:

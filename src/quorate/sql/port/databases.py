@@ -1,13 +1,15 @@
 """Opens the database of a session, and runs CREATE DATABASE and DROP DATABASE, all with the rights of its user."""
 
+import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, NamedTuple
 
 from quorate.api import SyncDatabase
+from quorate.kernel.errors import Denied
 from quorate.sql.databases.connection import Database
-from quorate.sql.databases.opening import Source, drop, open_
+from quorate.sql.databases.opening import Source, drop, open_, open_empty
 from quorate.sql.files import copy_database
 from quorate.sql.port.confinement import confine
 from quorate.sql.port.messages import SessionEnd
@@ -41,6 +43,7 @@ class SessionLogin(NamedTuple):
     settings: dict[str, str]
     backend_pid: int
     ask_node: Callable[..., Any]
+    user: str = "default"
 
     def place_of(self, database: str) -> tuple[Source, str]:
         """Return the source and the name for NAME or KEYSPACE/NAME."""
@@ -64,21 +67,44 @@ def require_database(login: SessionLogin, connection: Database) -> None:
         raise SessionEnd("3D000", str(_missing(login.database)))
 
 
-def open_session(login: SessionLogin) -> Database:
-    """Return the connection for the statements of a session."""
+def _open_own(login: SessionLogin) -> Database:
+    """Open the database of a session with the rights of its user."""
     with ExitStack() as undo:
         connection = open_(
             *login.place_of(login.database), dialect="postgresql", isolation_level=None, check_same_thread=False
         )
         undo.callback(connection.close)
         require_database(login, connection)
+        undo.pop_all()
+    return connection
+
+
+def _may_enter_without_rights(login: SessionLogin, refusal: sqlite3.Error) -> bool:
+    """In PostgreSQL every user may connect to `postgres`, which is how it creates or drops its own database."""
+    is_denied = isinstance(refusal.__cause__, Denied)
+    return is_denied and login.database in _ALWAYS_THERE and bool(login.ask_node("has a database", login.user))
+
+
+def open_session(login: SessionLogin) -> Database:
+    """Return the connection for the statements of a session."""
+    has_rights = True
+    try:
+        connection = _open_own(login)
+    except sqlite3.Error as refusal:
+        if not _may_enter_without_rights(login, refusal):
+            raise
+        has_rights = False
+        connection = open_empty(login.client, login.database)
+    with ExitStack() as undo:
+        undo.callback(connection.close)
         connection._become_strict()
         confine(connection.engine)
         functions = connection._typed.driver.companion
+        functions.has_cluster_time = has_rights  # the coordinator of the database tells that time
         functions.backend_pid = login.backend_pid
         for name, value in login.settings.items():
             functions.settings.start_with(name, value)
-        if login.database == "template1":  # new databases do not copy it, so it must stay empty
+        if not has_rights or login.database == "template1":  # new databases do not copy that, so it must stay empty
             connection.engine.pragma("query_only", 1)
         undo.pop_all()
     return connection

@@ -11,6 +11,7 @@ from typing import Final
 import apsw
 
 from quorate.kernel.errors import QuorateError
+from quorate.operating_system import has_peer_left
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.typed.wire.fields import WireReader
 from quorate.sqlvalues import sql_error
@@ -43,7 +44,7 @@ class SessionEnd(BaseException):
 
 
 class MessageSocket:
-    """The connection to one client. Only `shut` is for other threads."""
+    """The connection to one client. Only `shut` and `has_client_left` are for other threads."""
 
     def __init__(self, accepted: socket.socket) -> None:
         self.socket = accepted
@@ -102,6 +103,12 @@ class MessageSocket:
         self.socket = secured
         secured.do_handshake()
         return secured
+
+    def has_client_left(self) -> bool:
+        """Return whether the client has closed the connection, or has vanished."""
+        with suppress(ValueError):  # the session has just closed it
+            return has_peer_left(self.socket)
+        return False
 
     def shut(self, how: int) -> None:
         """Wake the session if it waits for its client."""

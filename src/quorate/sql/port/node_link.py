@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.msgpack import decode, encode
 
 from quorate.api import SyncDatabase, connect_sync
+from quorate.client import RemoteExecutor
 from quorate.common.port_channel import PortSettings
 
 _IDLE_S_MAX: Final = 60
@@ -96,6 +97,10 @@ class LoginClients:
 
 def _connect(settings: PortSettings, user: str, password: str) -> SyncDatabase:
     certificate, key, authority = settings.tls_files if settings.needs_tls else ("", "", "")
-    return connect_sync(
+    client = connect_sync(
         settings.url, user=user, password=password, certificate=certificate, key=key, authority=authority
     )
+    executor = client._inner.executor
+    assert isinstance(executor, RemoteExecutor), "it has a URL"
+    executor.connection_name = settings.connection_name
+    return client

@@ -52,6 +52,7 @@ class PortSession:
         # When the connection is cut: unless it logs in, or because it has been told to end.
         self._deadline_s: float | None = time.monotonic() + _LOGIN_S_MAX
         self._is_revoked: Callable[[], bool] = bool
+        self._was_abandoned = False
 
     def end(self, sqlstate: str, why: str) -> None:
         """End the session with an error, whatever it is doing."""
@@ -69,6 +70,12 @@ class PortSession:
             self._wire.shut(socket.SHUT_RDWR)
         if self._is_revoked():
             self.end("28000", "terminating connection, because its certificate is revoked")
+        # A running statement reads nothing from its client, so it would keep its session and locks to its end. It gets
+        # until the next look, because a client may send a short write and leave without waiting for the answer.
+        is_abandoned = self.signals.is_running and self._wire.has_client_left()
+        if is_abandoned and self._was_abandoned:
+            self.end("08006", "connection to client lost")
+        self._was_abandoned = is_abandoned
 
     def serve(self) -> None:
         """Answer the client until the session ends."""
@@ -148,7 +155,7 @@ class PortSession:
         self._deadline_s = None
         self._wire.send(b"R", bytes(4))
         with self._shared.clients.lent(self._shared.settings, user, password) as client:
-            login = SessionLogin(client, database, settings, backend_pid, self._ask)
+            login = SessionLogin(client, database, settings, backend_pid, self._ask, user)
             with closing(Conversation(self._wire, login, self.signals)) as conversation:
                 self._wire.send(b"K", cancel_key)
                 conversation.run()

@@ -33,6 +33,11 @@ class SessionSignals:
                 self._is_cancelled = False
                 clock.is_interrupted = False
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a statement runs."""
+        return self._clock is not None
+
     def cancel(self) -> None:
         """Stop the running statement, if there is one."""
         with self._lock:

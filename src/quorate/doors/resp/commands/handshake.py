@@ -1,8 +1,10 @@
 """HELLO, AUTH, PING, ECHO, SELECT, QUIT, RESET."""
 
+import hmac
 from functools import partial
 from typing import Final
 
+from quorate.common.port_channel import CONNECTION_NAME
 from quorate.doors.resp.access import authenticate
 from quorate.doors.resp.connection import Connection
 from quorate.doors.resp.table import NO_REPLY, InMulti, NoReply, door_command
@@ -10,6 +12,7 @@ from quorate.doors.resp.version import REDIS_VERSION
 from quorate.doors.resp.wire import DoorReply, encode
 from quorate.store import OK, PONG, ReplyError, SimpleString, wrong_arity
 
+_PORT_NAME: Final = CONNECTION_NAME.encode()
 _NO_PASSWORD: Final = ReplyError(
     "ERR",
     "AUTH <password> called without any password configured for the default user. Are you sure your configuration is"
@@ -64,6 +67,10 @@ def _hello(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
             return ReplyError("ERR", f"Syntax error in HELLO option '{text}'")
     if name is not None and not is_name(name):
         return BAD_NAME
+    if name is not None and name.startswith(_PORT_NAME + b":"):
+        own_name = connection.server.users.port_connection_name.encode()
+        connection.get_session().is_of_port = hmac.compare_digest(name, own_name)
+        name = _PORT_NAME  # without the secret
     if credentials is not None:
         refusal = authenticate(connection, *credentials)
         if refusal is not None:
