@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from quorate.kernel.errors import Refused
+from quorate.kernel.errors import QuorateError, Refused
+from quorate.services.workflows import Undo, workflow
 from tests.sim.healing.bed import running
 
 pytestmark = pytest.mark.slow
@@ -36,3 +37,23 @@ def test_problems_come_and_go():
         assert alerts(bed, 1) == {"AccessDenied"}
         with pytest.raises(Refused, match="syntax"):
             bed.ask(1, "QUORATE.STATUS", "other")
+
+
+@workflow
+async def checkout() -> None:
+    raise Undo("sold out")
+
+
+def test_a_failed_run_is_an_alert_of_the_console():
+    async def fail():
+        async with bed.connect(bed.env) as db:
+            db.workflow_worker(checkout)
+            with pytest.raises(QuorateError, match="sold out"):
+                await (await db.start(checkout))
+
+    with running(keyspaces={}, group_count=1) as bed:
+        bed.world.run(fail())
+        bed.wait(1)
+        ((name, severity, text),) = bed.servers[2].overview(has_names=False).alerts
+        assert (name, severity) == ("QuorateRunsFailed", "ticket")
+        assert "failed recently: 1;" in text

@@ -52,6 +52,22 @@ def test_every_section_shows_its_data_as_text_in_all_layouts(page, cluster, tmp_
     assert {url.split("/")[2] for url in urls if url != "data:,"} == {cluster.nodes[1].http}
 
 
+def test_a_login_that_lacks_a_view_is_told_which_one_it_needs(page, cluster):
+    """This cluster has a password, so http_password does not stand for a user."""
+    page.open(cluster.nodes[1])
+    page.sign_in()
+    page.see("#events", "leads in term")
+    page.run("location.hash = '#/queues'")
+    page.see("#application", "This password shows only the node")
+    assert "sign in" not in page.run("document.body.innerText").lower()
+    page.click("#logout")
+    page.see("#application", "Sign in to see")
+    page.sign_in("default:hidden")
+    page.run("location.hash = '#/'")
+    page.see("#events", "Events need http_password")
+    assert "sign in" not in page.run("document.body.innerText").lower()
+
+
 def test_a_drill_needs_the_password_and_shows_its_effect(page, cluster):
     page.open(cluster.nodes[2])
     assert page.run("byId('password').validity.customError") is False

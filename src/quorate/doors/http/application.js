@@ -252,6 +252,14 @@ async function sqlView(fields, get) {
 
 const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"], sql: [sqlView, "sql"] }));
 
+function refusalOf({ status, message }) {
+  if (status !== 401) return ["This view is not available", message];
+  if (!headers.Authorization) return ["Sign in to see runs, jobs and SQL", message];
+  // A wrong password signs out by itself, so this is http_password.
+  return ["This password shows only the node", "Runs, jobs and SQL need a user of this cluster. Sign out, and enter user:password, "
+    + "such as default: followed by the password of your applications. In a directory of quorate init, that is in the file “password”."];
+}
+
 async function render({ isNew = false, isQuiet = false } = {}) {
   const [, name, query] = location.hash.match(/^#\/(\w+)\??(.*)/) ?? [], [view, tab = ""] = VIEWS.get(name) ?? [], place = byId("application");
   loading?.abort();
@@ -266,8 +274,8 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   place.ariaBusy = !isQuiet;
   place.inert = isNew; // the buttons of the previous view belong to another run or job
   const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
-    const heading = error.status === 401 ? "Sign in to see runs, jobs and SQL" : "This view is not available";
-    return [heading, card(heading, warning(error.message, error.status === 401 ? "" : "error"), line(refresher()))];
+    const [heading, text] = refusalOf(error);
+    return [heading, card(heading, warning(text, error.status === 401 ? "" : "error"), line(refresher()))];
   });
   if (signal.aborted) return;
   loading = null;

@@ -74,7 +74,8 @@ function showNodes({ node }) {
 
 function showDrills({ drill, has_names, node }) {
   byId("drills").disabled = drill === null || !has_names;
-  byId("drill-hint").textContent = drill === null ? "disabled in the configuration" : has_names ? `on node ${node.node}, for 30 s` : "sign in first";
+  byId("drill-hint").textContent = drill === null ? "disabled in the configuration" : has_names ? `on node ${node.node}, for 30 s`
+    : headers.Authorization ? "only with http_password" : "sign in first";
   for (const button of byId("drills").children) button.ariaPressed = button.value === drill;
 }
 
@@ -121,7 +122,8 @@ function showServices(view) {
     table(id, ["Name", ...heads], Object.entries(view[id]).map(row), `No ${id}.`);
   }
   const events = view.events.slice(-100).reverse().map(one => [clock(one.time), pill(one.level.toLowerCase()), one.message]);
-  table("events", ["Time", "Level", "Message"], events, view.has_names ? "No events." : "Sign in to see events.");
+  const whyHidden = headers.Authorization ? "Events need http_password, or a user with +quorate.report." : "Sign in to see events.";
+  table("events", ["Time", "Level", "Message"], events, view.has_names ? "No events." : whyHidden);
   hasNames = view.has_names;
   showLogin();
 }

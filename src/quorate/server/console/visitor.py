@@ -16,7 +16,7 @@ from quorate.store import Backend, CommandError, access, find, queue_messages
 
 # Commands of one request at a time. The node answers all reads of a turn together, so this keeps its turns short.
 _COMMAND_COUNT_MAX: Final = 4
-_SIGN_IN: Final = "sign in as user:password; on a cluster without users, set http_password and sign in with it"
+_SIGN_IN: Final = "sign in as user:password; http_password is enough only if the Redis port needs no password"
 
 
 def refuse_other_sites(request: HttpRequest) -> Refusal | None:
