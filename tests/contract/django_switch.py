@@ -18,6 +18,7 @@ from uuid import UUID
 import django
 from django.apps import AppConfig
 from django.conf import settings
+from django.core.exceptions import ValidationError
 from django.core.management import CommandError, call_command
 from django.db import connections, models
 from django.db.models import F
@@ -161,6 +162,19 @@ def check_that_odd_rows_are_read_and_named():
         Thing.objects.filter(id=number).delete()
 
 
+def check_that_large_integers_are_found():
+    """The old engine allows 64 bits in any field. The validators of the new one do not."""
+    number = Thing.objects.using("old").create(count=2**40).id
+    for lookup in ({"count": 2**40}, {"count__gt": 2**39}, {"count__gte": 2**40}, {"count__in": [2**40]}):
+        assert [thing.id for thing in Thing.objects.filter(**lookup)] == [number], lookup
+    assert not Thing.objects.filter(id=number, count__lt=2**39).exists()
+    assert not Thing.objects.filter(count=2**70).exists()
+    with TestCase().assertRaises(ValidationError):
+        Thing._meta.get_field("count").run_validators(2**40)
+    assert Thing.objects.filter(count=2**40).update(name="large") == 1
+    assert Thing.objects.filter(count=2**40).delete()[0] == 1
+
+
 def upgrade_beside_an_old_writer():
     def write():
         count = 0
@@ -190,6 +204,7 @@ def switch():
     expected = pickle.loads(SAVED.read_bytes())
     assert_reads(expected)
     check_that_the_old_engine_finds_new_rows()
+    check_that_large_integers_are_found()
     check_that_odd_rows_are_read_and_named()
     upgrade_beside_an_old_writer()
     assert connections["default"].introspection.describe("shop_thing").is_typed

@@ -11,6 +11,7 @@ from django.db.models.sql.compiler import SQLInsertCompiler
 
 from quorate.django import internals
 from quorate.django.cluster_wrapper import ClusterWrapper
+from quorate.django.postgresql.old_integers import with_old_integers
 from quorate.sql.pgapi.placeholders import with_values
 
 
@@ -23,7 +24,9 @@ class TypedOperations(internals.OperationHooks):
 
     def compiler(self, compiler_name: str) -> Any:
         """That for PostgreSQL inserts many rows as arrays, which would only be unpacked again."""
-        return SQLInsertCompiler if compiler_name == "SQLInsertCompiler" else super().compiler(compiler_name)
+        if compiler_name == "SQLInsertCompiler":
+            return SQLInsertCompiler
+        return with_old_integers(super().compiler(compiler_name))
 
     # If the entry of DATABASES has a TIME_ZONE, tables of the old engine have times in it, without a zone.
 
