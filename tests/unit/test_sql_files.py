@@ -3,6 +3,7 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from decimal import Decimal
 
 import apsw
 import pytest
@@ -101,3 +102,21 @@ def test_a_connection_with_temporary_tables_is_told_about_the_new_encoding(two, 
     quorate.sql.import_file(two[0], path, replace=True)
     with pytest.raises(sqlite3.OperationalError, match="another text encoding; open a new connection"):
         rows(two[1])
+
+
+@pytest.mark.slow
+def test_the_decimals_of_an_attached_export_keep_their_digits(db, name, tmp_path):
+    amounts = [(Decimal("1.234567890123456789"),), (Decimal("250000.000000000000000001"),), (None,)]
+    with closing(quorate.sql.open(db, name, dialect="postgresql", autocommit=True)) as sql:
+        sql.execute(
+            "CREATE TABLE wallets (id serial PRIMARY KEY, balance numeric(30, 18), wait interval DEFAULT '1 h')"
+        )
+        sql.executemany("INSERT INTO wallets (balance) VALUES (?)", amounts)
+        quorate.sql.export_file(sql, path := tmp_path / "before.db")
+        sql.execute("DELETE FROM wallets")
+        sql.execute(f"ATTACH '{path}' AS old")
+        sql.execute("INSERT INTO wallets SELECT id, balance FROM (SELECT * FROM old.wallets) AS taken")
+        assert sql.execute("SELECT balance FROM wallets ORDER BY id").fetchall() == amounts
+        assert sql.execute("SELECT id, wait FROM old.wallets WHERE balance > 250000").fetchall() == [(2, 3600)]
+        sql.execute("UPDATE old.wallets SET balance = balance * 0 + 2.5 WHERE id = 1")
+        assert sql.execute("SELECT balance FROM old.wallets WHERE id = 1").fetchall() == [(Decimal("2.5"),)]

@@ -2,7 +2,6 @@
 
 import contextlib
 import sqlite3
-import time
 
 import pytest
 import sqlalchemy as sa
@@ -12,6 +11,7 @@ import quorate.sync
 from quorate.sql.typed.float_literals import FloatLiteral
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore import POSTGRESQL, SQLITE, split_script
+from tests.costs import require_linear
 
 FAILING = "INSERT INTO t VALUES ('b'); INSERT INTO t VALUES ('b')"
 
@@ -66,6 +66,7 @@ def test_pragmas_and_vacuum_run_before_and_after_the_transaction(sql):
 
 @pytest.mark.parametrize("end", ["SELECT '\0'", "SELECT B'1'", "SELECT X'1F'", "SELECT length(X'1F')"])
 def test_a_zero_byte_or_a_bit_string_stops_the_whole_text(sql, end):
+    sql._become_strict()
     with pytest.raises(sqlite3.Error, match=r"null character|bit string"):
         sql.execute(f"INSERT INTO t VALUES ('a'); COMMIT; {end}")
     assert values(sql) == []
@@ -96,10 +97,11 @@ def test_the_shell_commits_each_statement(sql):
 @pytest.mark.slow
 @pytest.mark.parametrize("rules", [SQLITE, POSTGRESQL])
 def test_a_statement_of_many_lines_is_read_once(rules):
+    def read(lines):
+        assert len(list(split_script(lines, rules))) == 1
+
     for start, line in [("'", ";\n"), ("", "/*;\n"), ("CREATE TRIGGER t BEGIN ", "a;\n"), ("''", "--;\n")]:
-        began_s = time.thread_time()
-        assert len(list(split_script([start, *[line] * 20_000], rules))) == 1
-        assert time.thread_time() - began_s < 2
+        require_linear(read, lambda count, start=start, line=line: [start, *[line] * count], 20_000)
 
 
 def test_a_float_literal_stays_a_float_only_in_columns_of_floats_or_without_a_type(sql):

@@ -124,6 +124,8 @@ def pair(postgresql):
 
 @pytest.mark.parametrize("claim", ENUM_SCRIPTS)
 def test_enum_types(pair, claim):
+    if claim == "a cast takes only labels":
+        pair[0]._become_strict()
     assert differences(pair, SHIRTS + ENUM_SCRIPTS[claim]) == []
 
 

@@ -60,6 +60,7 @@ def test_spaces_count_beside_text_but_not_beside_varchar(pair):
 
 
 def test_an_enum_is_not_compared_with_an_unknown_label(pair):
+    pair[0]._become_strict()
     script = """
         CREATE TYPE mood AS ENUM ('sad', 'it''s fine')
         CREATE TABLE day (m mood, ms mood[])

@@ -117,6 +117,7 @@ def new_connection():
         quorate.sync.open(":memory:") as db,
         contextlib.closing(quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)) as opened,
     ):
+        opened._become_strict()
         yield opened
 
 
@@ -223,7 +224,8 @@ def test_the_query_for_returning_gets_its_parameters(sql):
     assert [sql.execute(text, [n, 11, n]).fetchall() for n in (100, 1)] == [[(109,)], [(101,)]]
 
 
-def test_a_failed_action_names_its_key_and_changes_nothing(sql):
+def test_a_failed_action_names_its_key_and_changes_nothing(sql, monkeypatch):
+    monkeypatch.setattr(sql, "_is_strict", False)  # otherwise the first error would abort the transaction
     sql.execute(ROWS)
     sql.execute("BEGIN IMMEDIATE")
     with pytest.raises(sqlite3.IntegrityError, match="node_team_fkey"):

@@ -34,6 +34,7 @@ def sql():
         quorate.sync.open(":memory:") as db,
         contextlib.closing(quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)) as opened,
     ):
+        opened._become_strict()
         yield opened.execute(SCHEMA).connection
 
 

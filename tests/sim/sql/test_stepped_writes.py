@@ -76,6 +76,7 @@ async def returning_has_the_row_that_was_not_skipped(stage, one, other):
 
 async def an_upsert_that_runs_again_affects_its_rows_once(stage, one, other):
     await one(TREE)
+    one.sql._become_strict()
     text = "INSERT INTO node VALUES (1), (4) ON CONFLICT (id) DO UPDATE SET n = node.n + 1 RETURNING n"
     await other(f"BEGIN; {text}")
     assert await after_commit(other, one(text)) == 2

@@ -9,7 +9,8 @@ from typing import Final
 import apsw
 
 from quorate.kernel.errors import UsageError
-from quorate.sql.plain.schema import EXACT, PlainObject, as_number, catalog_of, create, plain_objects
+from quorate.sql.plain.schema import PlainObject, as_number, catalog_of, create, plain_objects
+from quorate.sql.typed.exported_decimals import EXACT
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.sequences import set_last_id
 from quorate.sqlcore import TERMS_PREFIX, formats, quoted

@@ -8,6 +8,7 @@ import apsw
 from apsw.ext import query_info
 
 from quorate.sql.plain.views import plain_view
+from quorate.sql.typed.exported_decimals import EXACT
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import OF_SQLITE
 from quorate.sql.typed.schema.editor import ENTRIES
@@ -15,8 +16,6 @@ from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sqlcore import ROWID_NAMES, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
 
-EXACT: Final = ":exact"
-"""After the name of a column whose text does not sort as its values do. The name alone has the nearest number."""
 _AS_NUMBER: Final = {"numeric": "CAST({0} AS NUMERIC)", "interval": "pg_date_part('epoch', {0}, 'interval')"}
 
 

@@ -30,6 +30,7 @@ from quorate.sql.typed.operands import (
 from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.own_functions import OWN_FUNCTIONS
 from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, type_of, vector_call
 from quorate.sql.typed.wire.announced_types import announced_result, common_varchar, note_generic_uses
@@ -293,7 +294,8 @@ def _place_window_function(call: nodes.FunctionCall, window: nodes.Window, scope
     scope.refuse_sets(call, "a window function")
     # PostgreSQL computes an argument whenever a frame needs it, and SQLite once for each row before it sorts.
     is_one_pass = window == nodes.Window() and folded(call.name) not in (*OF_OTHER_ROWS, *RANKINGS)
-    if (call.condition or not is_one_pass) and facts.has([call.arguments, call.condition], Role.EFFECT):
+    may_differ = call.condition or not is_one_pass
+    if may_differ and has_strict_rules() and facts.has([call.arguments, call.condition], Role.EFFECT):
         raise unsupported("a function with effects in the arguments of a window function", "call it in a subquery")
     facts.note_mark(call, Mark(Role.WINDOW, scope.level))
     scope.has_window = True
@@ -325,7 +327,7 @@ def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
 
 
 def _require_collation(name: str, value: Value) -> None:
-    if value.type.element.name == "tsquery":
+    if value.type.element.name == "tsquery" and has_strict_rules():
         raise unsupported(f"{name}() of tsquery", "use ORDER BY and LIMIT")
     if value.is_bytewise_array:
         raise unsupported(f'{name}() of arrays with COLLATE "C"', 'use ORDER BY and LIMIT, or COLLATE "default"')

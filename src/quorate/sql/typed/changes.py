@@ -17,6 +17,7 @@ from quorate.sql.typed.row_notes import DUPLICATE_ID, IS_UNTOUCHED
 from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import walk
@@ -111,7 +112,7 @@ def compile_change(change: nodes.Change, outer: Scope, effects: Effects) -> Comp
     steps = None
     if returning.query:
         steps = StepPlan(effects, returning.query, has_matches=bool(returning.note_match))
-    elif effects.acts_late or effects.triggers or (effects.rowid and _upserts_several_rows(change)):
+    elif effects.acts_late or effects.triggers or (_checked_rowid(effects) and _upserts_several_rows(change)):
         steps = StepPlan(effects)
     return CompiledChange(prefix + text + returning.clause, returning.columns, skipped, source, steps)
 
@@ -271,6 +272,14 @@ def _upserts_several_rows(change: nodes.Change) -> bool:
     return not isinstance(change.rows.body, nodes.ValueRows) or len(change.rows.body.rows) > 1
 
 
+def _checked_rowid(effects: Effects) -> str:
+    """Return the name by which an upsert finds a row that it has written, or "" if it may write that again.
+
+    A subquery in ON CONFLICT would not see the first write, so with one it never may.
+    """
+    return effects.rowid if has_strict_rules() or effects.stale_in_conflicts else ""
+
+
 def _copies_for_conflicts(change: nodes.Change, effects: Effects) -> list[nodes.CommonTable]:
     """Return items for WITH that hide the changed tables, so that ON CONFLICT does not see the earlier rows."""
     if not _upserts_several_rows(change):
@@ -287,7 +296,7 @@ def _conflicts(change: nodes.Change, table: Relation, scope: Scope, skipped: Seq
     if not _upserts_several_rows(change):
         return "".join(conflict_clause(one, table, scope, "") for one in conflicts)
     seen_count = len(scope.unit.tables)
-    text = "".join(conflict_clause(one, table, scope, effects.rowid) for one in conflicts)
+    text = "".join(conflict_clause(one, table, scope, _checked_rowid(effects)) for one in conflicts)
     # A name with a schema, such as public.items, is not hidden by its copy.
     if any(one is table or folded(one.name) in effects.stale_in_conflicts for one in scope.unit.tables[seen_count:]):
         raise unsupported("a subquery in ON CONFLICT that reads the changed table", "insert one row at a time")

@@ -54,6 +54,7 @@ from quorate.sql.typed.sequences import TABLE, all_sequences, exhausted
 from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
+from quorate.sql.typed.strict_rules import with_strict_rules
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.table_locks import run_lock
 from quorate.sql.typed.transaction_commands import (
@@ -298,7 +299,7 @@ class TypedDriver:
         if verb in COMPILED_VERBS or verb in _WITH_NAMES or verb in ("set", "reset", "show", "vacuum"):
             sql = self.with_short_names(sql)
         if verb in COMPILED_VERBS:
-            parsed = parse_for(sql, self._space.own_words)
+            parsed = parse_for(sql, self._space.own_words, is_strict=self.is_strict)
             outcome = self._run_compiled(parsed, [parsed.bind(parameters)])
             if parsed.analyzed:
                 return with_analysis(
@@ -325,7 +326,8 @@ class TypedDriver:
                 # Otherwise this would count as another run of the last statement, and get its numbers and random ids.
                 self._functions.begin_statement(self.driver)
                 if not (self._connection._is_strict and is_skipped(self, sql)):
-                    self.define(sql)
+                    with with_strict_rules(are_on=self.is_strict):
+                        self.define(sql)
             return Outcome((), (), self.selected_count if self._connection._is_strict else -1)
         if verb in ("set", "reset", "show") and not Reader(sql).has("set transaction"):
             if parameters:
@@ -377,7 +379,8 @@ class TypedDriver:
             raise sql_error("42601", "You can only execute one statement at a time.")
         if verb not in COMPILED_VERBS:
             raise ProgrammingError("executemany() can only execute DML statements.")
-        parsed, rest, count = parse_for(self.with_short_names(sql), self._space.own_words), iter(items), 0
+        parsed = parse_for(self.with_short_names(sql), self._space.own_words, is_strict=self.is_strict)
+        rest, count = iter(items), 0
         if isinstance(parsed.tree, nodes.Query):
             return sum(1 for item in rest for _ in self._run_compiled(parsed, [parsed.bind(item)]).rows)
         while some := list(map(parsed.bind, islice(rest, _ITEM_COUNT))):

@@ -1,4 +1,7 @@
-"""Refuses the queries in which PostgreSQL would stop reading rows with effects, and SQLite would compute them all."""
+"""Refuses the queries in which PostgreSQL would stop reading rows with effects, and SQLite would compute them all.
+
+Only the strict rules refuse them. Without these, the effects may happen for further rows.
+"""
 
 from collections.abc import Iterator
 from enum import Enum
@@ -8,6 +11,7 @@ from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.scopes import Scope
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.tree_search import children_of, walk
 from quorate.sqlcore import folded
@@ -168,6 +172,8 @@ def has_bounded_numbers(statement: object) -> bool:
 
 def refuse_bounded_window(condition: nodes.Term, select: nodes.Select, scope: Scope) -> None:
     """Raise an error if a condition on the result of a compiled SELECT makes PostgreSQL skip some of its effects."""
+    if not has_strict_rules():
+        return
     facts = scope.unit.facts
     for column in _bounded_columns(condition):
         place = facts.mark(column).origins[0].place
@@ -187,7 +193,8 @@ def refuse_bounded_window(condition: nodes.Term, select: nodes.Select, scope: Sc
 def refuse_limited_window(query: nodes.Query, select: nodes.Select, scope: Scope) -> None:
     """Raise an error if LIMIT ends a window over rows with effects. SQLite reads one row ahead."""
     if (
-        scope.has_window
+        has_strict_rules()
+        and scope.has_window
         and query.limit
         and not _reads_all(query)
         and scope.unit.facts.has([select.origin, select.where], Role.EFFECT)

@@ -16,6 +16,7 @@ from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
 from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.tree_search import named_tables
 from quorate.sql.typed.trigger_bodies import TriggerBody, body_of
 from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
@@ -177,7 +178,8 @@ def _with_triggers(effects: Effects, first: _Event, catalog: Catalog) -> Effects
     if not any(body.may_fail_halfway for _, body, _ in fired):  # steps would undo the whole statement
         for one in {one for _, body, _ in fired for one in body.statements if one.has_typed_rules}:
             acts_late = acts_late or _depend_on_timing(_actions(_Event(one.table, one.updated), catalog))
-            if one.upserts_several_rows and (table := catalog.describe(one.table)) and _rowid_name(table):
+            is_checked = one.upserts_several_rows and has_strict_rules()
+            if is_checked and (table := catalog.describe(one.table)) and _rowid_name(table):
                 upserted.add(one.table)
     if acts_late and any(_depends_on_actions(body, event, catalog) for _, body, event in fired):
         if any(body.may_fail_halfway for _, body, _ in fired):  # only SQLite has that, so its rules apply

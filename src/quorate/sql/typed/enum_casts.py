@@ -1,4 +1,7 @@
-"""Makes a cast to an enum type, or a comparison with one, fail for a text that is not one of its labels."""
+"""Makes a cast to an enum type, or a comparison with one, fail for a text that is not one of its labels.
+
+Without the strict rules, such a text equals no label. The check of a column still refuses to store it.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
@@ -6,11 +9,18 @@ from functools import lru_cache
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import Unit
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import literal
 from quorate.sqlvalues import UNKNOWN, SqlType, are_labels, form_of, labels_of, sql_error
 
 
 def check_labels(values: Sequence[Value], unit: Unit) -> None:
+    """Like `require_labels`, if the strict rules hold."""
+    if has_strict_rules():
+        require_labels(values, unit)
+
+
+def require_labels(values: Sequence[Value], unit: Unit) -> None:
     """Check the literals and parameters among values that get the same type, if that is an enum or an array of one."""
     enum = next((one for one in values if one.collation and labels_of(one.collation)), None)
     if enum is None:
@@ -39,6 +49,8 @@ def with_checked_labels(term: nodes.Cast, result: Value, unit: Unit) -> Value:
     Constants and a single parameter are checked at once. So they keep the text by which SQLite matches the
     condition of a partial index.
     """
+    if not has_strict_rules():
+        return result
     labels = labels_of(result.collation)
     is_single_parameter = isinstance(term.term, nodes.Parameter) and not result.type.is_array
     if not labels or is_single_parameter:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorate.sql.typed.exported_decimals import is_edited
 from quorate.sql.typed.fast.natives import Native
 from quorate.sql.typed.local_times import local_cast
 from quorate.sql.typed.nodes import SortKey
@@ -146,6 +147,10 @@ def _order_of_query(value: Value) -> str:
 def column_value(column: TypedColumn, qualifier: str, table: str = "") -> Value:
     """Return a column of a table that SQLite knows by some name, or by none."""
     sql = f"{quoted(qualifier)}.{quoted(column.name)}" if qualifier else quoted(column.name)
+    if column.exact_column:
+        exact = f"{quoted(qualifier)}.{quoted(column.exact_column)}" if qualifier else quoted(column.exact_column)
+        either = Value(f"iif({is_edited(sql, exact)}, {sql}, {exact})", DYNAMIC)
+        return coerced(either, SqlType("numeric"), "explicit")._replace(name=column.name)
     read, collation = (column.form.read.format(sql), "") if column.form else (sql, column.stored_collation)
     return Value(
         read,

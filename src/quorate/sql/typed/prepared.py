@@ -14,6 +14,7 @@ from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.compiler import Compiled, compile_tree
 from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.explanations import wants_analysis
+from quorate.sql.typed.exported_decimals import with_exact_decimals
 from quorate.sql.typed.float_literals import decided_types, parameter_type
 from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
@@ -32,6 +33,7 @@ from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.spelled_json import spelled_parameters
+from quorate.sql.typed.strict_rules import with_strict_rules
 from quorate.sql.typed.term_parser import refuse_bit_string
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
@@ -64,6 +66,8 @@ class Parsed(NamedTuple):
     # See `parse_for`.
     own_functions: frozenset[str] = frozenset()
     path: SearchPath = USUAL_PATH
+    # See `strict_rules.py`.
+    is_strict: bool = True
 
     @property
     def is_plain_insert(self) -> bool:
@@ -91,7 +95,7 @@ class Parsed(NamedTuple):
         return tuple([None if one is None else parameter_type(one) for one in given]), list(map(library.encode, given))
 
 
-def _parse(text: str) -> Parsed:
+def _parse_with_rules(text: str) -> Parsed:
     parser = Parser(text)
     explanation = parser.take("explain query plan", "explain")
     analyzed = ""
@@ -106,23 +110,31 @@ def _parse(text: str) -> Parsed:
     return Parsed(text, tree, tuple(parser.parameters), parser.position_count, parser.mark_count, explanation, analyzed)
 
 
+def _parse(text: str, *, is_strict: bool) -> Parsed:
+    with with_strict_rules(are_on=is_strict):
+        return _parse_with_rules(text)._replace(is_strict=is_strict)
+
+
 _parse_once: Final = lru_cache(1024)(_parse)
 # The batches of a bulk write repeat one long text.
 _parse_batch: Final = lru_cache(2)(_parse)
 
 
-def parse(text: str) -> Parsed:
+def parse(text: str, *, is_strict: bool = True) -> Parsed:
     """Parse a query or a change."""
     if len(text) <= _PARSED_LENGTH_MAX:
-        return _parse_once(text)
-    return _parse_batch(text) if len(text) <= _BATCH_LENGTH_MAX else _parse(text)
+        return _parse_once(text, is_strict=is_strict)
+    if len(text) <= _BATCH_LENGTH_MAX:
+        return _parse_batch(text, is_strict=is_strict)
+    return _parse(text, is_strict=is_strict)
 
 
-def parse_for(text: str, own_words: set[str]) -> Parsed:
+def parse_for(text: str, own_words: set[str], *, is_strict: bool) -> Parsed:
     """Parse a statement for a connection whose own functions may have the names of later built-in ones."""
+    parsed = parse(text, is_strict=is_strict)
     if LATER_FUNCTIONS.isdisjoint(own_words):
-        return parse(text)
-    return parse(text)._replace(own_functions=LATER_FUNCTIONS & own_words)
+        return parsed
+    return parsed._replace(own_functions=LATER_FUNCTIONS & own_words)
 
 
 class Prepared:
@@ -232,12 +244,12 @@ class TypedSchema:
     def learn(self, engine: apsw.Connection, name: str) -> None:
         """Ask an engine that shows this schema about a virtual or attached table."""
         schema, _, table = name.rpartition(".")
+        prefix = f"{quoted(schema)}." if schema else ""
         rows: list[Any] = []
         if not schema or schema in map(folded, engine.db_names()):
-            rows = engine.execute(
-                f"PRAGMA {f'{quoted(schema)}.' * bool(schema)}table_xinfo({quoted(table)})", can_cache=False
-            ).fetchall()
+            rows = engine.execute(f"PRAGMA {prefix}table_xinfo({quoted(table)})", can_cache=False).fetchall()
         columns = {folded(row[1]): TypedColumn(row[1], DYNAMIC) for row in rows if row[6] != 1}
+        columns = with_exact_decimals(engine, prefix + quoted(table), columns)
         self._of_engine[name] = Relation(table, columns) if rows else None
 
     def compiled(
@@ -246,13 +258,14 @@ class TypedSchema:
         """Compile a statement."""
         tree = parsed.tree
         routines = None
-        if parsed.bindings is not None or needs_routines(tree, self.catalog):
-            compiled, routines = compile_with_routines(
-                tree, self, self.catalog, types, values, parsed.bindings, allows_lists=parsed.allows_lists
-            )
-        else:
-            effects = effects_of(tree, self.catalog)
-            compiled = compile_tree(tree, self, types, values, effects=effects, allows_lists=parsed.allows_lists)
+        with with_strict_rules(are_on=parsed.is_strict):
+            if parsed.bindings is not None or needs_routines(tree, self.catalog):
+                compiled, routines = compile_with_routines(
+                    tree, self, self.catalog, types, values, parsed.bindings, allows_lists=parsed.allows_lists
+                )
+            else:
+                effects = effects_of(tree, self.catalog)
+                compiled = compile_tree(tree, self, types, values, effects=effects, allows_lists=parsed.allows_lists)
         if compiled.has_lists and compiled.has_effects:  # it must not run twice
             return self.compiled(parsed._replace(allows_lists=False), types, values)
         if parsed.path != USUAL_PATH:
@@ -263,7 +276,8 @@ class TypedSchema:
         self, engine: apsw.Connection, parsed: Parsed, types: tuple[SqlType | None, ...], values: list[Any], zone: str
     ) -> Prepared:
         """Return a statement for some parameters."""
-        key = (parsed.text, types, zone, parsed.bindings, parsed.allows_lists, parsed.own_functions, parsed.path)
+        options = (parsed.allows_lists, parsed.own_functions, parsed.path, parsed.is_strict)
+        key = (parsed.text, types, zone, parsed.bindings, options)
         for one in (variants := self._statements.get(key, [])):
             if not one.depends_on_values or one.fits(values):
                 return one

@@ -14,6 +14,7 @@ from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope, Unit
 from quorate.sql.typed.selects import compile_outputs, compile_select
 from quorate.sql.typed.sorting import compile_key, sorted_rows
 from quorate.sql.typed.sources import with_names
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
 from quorate.sql.typed.tree_search import walk
@@ -118,9 +119,9 @@ def compile_common(
         runs_all_effects = Role.EFFECT in rows.volatility and not (is_read_once or rows.has_one_row)
         if runs_all_effects and is_partly_read(table, _statement_around(table, query, scope.unit)):
             statement = query or _reads_of_write(scope.unit.tree)
-            if statement is None or not _is_read_once(table, statement, scope):
+            is_read_once = statement is not None and _is_read_once(table, statement, scope)
+            if not is_read_once and has_strict_rules():
                 raise partial_reading(table)
-            is_read_once = True
         if not rows.volatility:
             texts.append(f"{alias} AS {table.materialization.upper()} ({rows.text()})")
         elif is_recursive:  # it may be endless

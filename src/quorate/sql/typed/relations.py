@@ -44,6 +44,8 @@ class TypedColumn(NamedTuple):
     table_column: tuple[str, str] | None = None
     # Whether a check of its table keeps the values of other types out.
     is_typed: bool = False
+    # The column that has all its digits; see `exported_decimals.py`.
+    exact_column: str = ""
 
 
 class TermIndex(NamedTuple):

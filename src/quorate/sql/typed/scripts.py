@@ -47,7 +47,7 @@ class ScriptConnection(Driven, Protocol):
 
 def _locks_rows(statement: PlainStatement) -> bool:
     if statement.verb in ("with", "select", "("):
-        tree = parse(statement.text).tree
+        tree = parse(statement.text, is_strict=False).tree
         return isinstance(tree, nodes.Change) or bool(tree.locking)
     return statement.verb in _ROW_VERBS
 
@@ -72,7 +72,7 @@ class ScriptRun:
         """Return the outcome of the last statement."""
         for one in statements:  # a syntax error must stop even what a rollback would not undo
             if one.verb in COMPILED_VERBS:
-                parse(one.text)
+                parse(one.text, is_strict=self.connection._is_strict)
         start = 0
         for end, one in enumerate(statements[:-1], 1):
             if one.verb == "vacuum":

@@ -106,5 +106,5 @@ class TemporarySequences:
             for entry in space.schema.listing.mentioning("nextval", "table"):
                 if any(spelled in entry.sql for spelled in (f"'{name}'", f".{name}'", f"{quoted(name)}'")):
                     what = f'the sequence "{name}" for both a temporary table and the permanent "{entry.name}"'
-                    raise unsupported(what, "create the temporary table again")
+                    raise unsupported(what, "give that table a permanent sequence, or create the temporary table again")
             self._unambiguous[name] = schemas

@@ -8,6 +8,7 @@ from typing import Final
 from quorate.sql.typed import nodes
 from quorate.sql.typed.bit_strings import cast_to_bits, number_and_length
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
 from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, VECTOR_TYPES, SqlType, sql_error
 
@@ -66,10 +67,10 @@ def _negated(term: Term, is_negated: object) -> Term:
 
 
 def refuse_bit_string(term: Term) -> None:
-    """Refuse X'1F' where PostgreSQL would show or count its bits. Elsewhere it is bytea, as in SQLite."""
+    """With the strict rules, refuse X'1F' where PostgreSQL would show or count its bits. Otherwise it is bytea."""
     if isinstance(term, Operation) and term.name == "||" and isinstance(term.operands[0], Constant):
         term = term.operands[1]
-    if isinstance(term, Constant) and isinstance(term.value, bytes):
+    if isinstance(term, Constant) and isinstance(term.value, bytes) and has_strict_rules():
         raise unsupported("a bit string", r"for bytes, write CAST('\x1f' AS bytea)")
 
 

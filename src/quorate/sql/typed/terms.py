@@ -29,6 +29,7 @@ from quorate.sql.typed.operands import (
 )
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
+from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, cast_target, vector_as_array
 from quorate.sql.typed.term_lookups import with_term_index
@@ -448,7 +449,7 @@ def _quantified(term: nodes.Quantified, scope: Scope) -> Value:
         rows = scope.rows(term.right.query).kept(scope.unit)
         rows = rows.plain() if is_membership else rows.wrapped()
         # PostgreSQL computes both sides for each row of the subquery, up to the one that decides.
-        if not (is_membership or rows.has_one_row) and scope.unit.facts.has(term, Role.EFFECT):
+        if not (is_membership or rows.has_one_row) and has_strict_rules() and scope.unit.facts.has(term, Role.EFFECT):
             raise unsupported("a function with effects in ANY or ALL of a subquery", "compare with ARRAY(subquery)")
     else:
         array, alias = scope.value(term.right), scope.unit.new_alias()

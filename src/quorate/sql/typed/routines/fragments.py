@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
+from quorate.sql.typed.strict_rules import with_strict_rules
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.tree_search import walk
 from quorate.sqlcore import folded
@@ -42,7 +43,8 @@ class Fragment:
 
     def __init__(self, text: str, *, row_count_max: int = 0) -> None:
         parser = Parser(text)
-        parsed = parser.statement()
+        with with_strict_rules(are_on=True):
+            parsed = parser.statement()
         self._parameters = list(parser.parameters)
         self.text = text
         self.tree: nodes.Query | nodes.Change = rewritten(parsed, self._with_variables)

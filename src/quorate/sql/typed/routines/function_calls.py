@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import read_tables
-from quorate.sql.typed.enum_casts import check_labels
+from quorate.sql.typed.enum_casts import require_labels
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.operands import BYTEWISE, Value, coerced, is_convertible
@@ -196,7 +196,7 @@ class FunctionCalls:
                 defaults.append(coerced(default, column.type, "assignment"))
         pairs = list(zip(given + defaults, columns, strict=True))
         for value, column in pairs:
-            check_labels([value_of(column, "NULL"), value], scope.unit)
+            require_labels([value_of(column, "NULL"), value], scope.unit)
         return [coerced(value, column.type, "assignment") for value, column in pairs]
 
     def _volatility(self, function: FunctionDefinition, reach: Reach) -> Role:

@@ -133,7 +133,7 @@ def _store_for(editor: Editor, text: str) -> SequenceStore:
     temporary = TemporaryStore(editor)
     kinds = {name in temporary.read() for name in reader.listed(reader.table_name)}
     if len(kinds) > 1:
-        raise unsupported("one statement for temporary and permanent sequences")
+        raise unsupported("one statement for temporary and permanent sequences", "use one statement for each")
     return temporary if True in kinds else _StoredSequences(editor)
 
 
