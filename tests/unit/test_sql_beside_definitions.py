@@ -5,6 +5,7 @@ import sqlite3
 import pytest
 
 from quorate.sql import LockTimeout, SerializationFailure
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.unit.test_sql_branch_rows import ADD_OTHER, NEW_SHOP, column
 from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)

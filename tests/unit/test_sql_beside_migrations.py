@@ -7,6 +7,7 @@ import pytest
 
 import quorate.sql
 from quorate.sql import IntegrityError, SerializationFailure
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811

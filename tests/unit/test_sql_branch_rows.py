@@ -8,6 +8,7 @@ import pytest
 from quorate.kernel import marks
 from quorate.sql import IntegrityError, LockTimeout
 from quorate.sql.concurrent import transaction, watched_changes
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.unit.test_sql_bystanders import ADD, TRIGGER, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_large_writes import _smaller_limits  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)

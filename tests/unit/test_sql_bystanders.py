@@ -6,6 +6,7 @@ import pytest
 
 from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
 from quorate.sql.typed import advisory_locks
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811
@@ -83,13 +84,6 @@ def test_a_statement_does_not_wait_for_an_open_writer(typed, text):
     assert one.execute("INSERT INTO sales (shop) VALUES (1) RETURNING id").fetchone()[0] == (71 if "70" in text else 1)
     one.execute("COMMIT")
     assert impatient.execute("SELECT sum(n) FROM shops").fetchall() == [(4,)]
-
-
-def test_a_copy_in_a_transaction_locks_the_source_that_it_may_replace(typed):
-    one, _, impatient = typed
-    one.execute("BEGIN; CREATE TABLE copied AS SELECT * FROM notes")
-    with pytest.raises(LockTimeout):
-        impatient.execute("INSERT INTO notes VALUES (1)")
 
 
 def test_an_undone_definition_keeps_only_the_earlier_locks(typed):

@@ -7,6 +7,7 @@ from quorate.sql import DataError, Deadlock, LockTimeout
 from quorate.sql.concurrent import branches
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.typed.schema import definitions
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.sim.sql.test_planted_bugs import plant
 from tests.unit.test_sql_branches import assert_no_page_is_missing_or_left
 from tests.unit.test_sql_bystanders import ADD, queued, typed  # noqa: F401  (a fixture)

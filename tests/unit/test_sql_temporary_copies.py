@@ -1,13 +1,11 @@
-"""A transaction that has copied a table into a temporary one removes no newer row, and may give both one name."""
+"""With the locks of a strict session, a temporary copy stops no writer, and may have the name of its source."""
 
-import random
 import sqlite3
 
 import pytest
 
-from quorate.kernel import marks
-from quorate.sql import LockTimeout, SerializationFailure
-from tests.searches import search
+from quorate.sql import LockTimeout
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
 from tests.unit.test_sql_temporary_tables import COPY, MAKE, NOTE, begin, pair, run  # noqa: F401  (a fixture)
@@ -15,19 +13,7 @@ from tests.unit.test_sql_temporary_tables import COPY, MAKE, NOTE, begin, pair, 
 # ruff: noqa: F811
 pytestmark = pytest.mark.slow
 
-OUTDATED = "since it was copied"
 NAMESAKE = "CREATE TEMP TABLE t (mine TEXT); INSERT INTO t VALUES ('mine')"
-
-
-@pytest.mark.parametrize("between", ["SELECT 1", ADD, MAKE, "ALTER TABLE shops ADD c INT", "PRAGMA user_version = 2"])
-@pytest.mark.parametrize("change", [ADD, "INSERT INTO shops VALUES (0, 1)"])
-def test_a_delete_with_a_condition_removes_no_row_that_its_copy_lacks(pair, between, change):
-    one, other = pair
-    run(one, "BEGIN", COPY)
-    other.execute(change)
-    with pytest.raises(SerializationFailure, match=OUTDATED):
-        run(one, between, "WITH low (id) AS (VALUES (2)) DELETE FROM shops WHERE id < (SELECT id FROM low)")
-    assert run(one, "ROLLBACK", "SELECT sum(n) FROM shops") == [(4,)]
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", MAKE])
@@ -35,73 +21,10 @@ def test_changes_of_other_rows_and_own_changes_do_not_stop_a_delete(pair, first)
     one, other = pair
     run(one, "BEGIN", first, COPY, "UPDATE shops SET n = 7 WHERE id = 2", "INSERT INTO shops VALUES (3, 3)")
     other.execute(ADD)
-    with marks.expect("sql: the source of a temporary copy was compared"):
-        assert run(one, "DELETE FROM shops WHERE id > 1", "COMMIT", "SELECT * FROM shops") == [(1, 2)]
-
-
-@pytest.mark.parametrize("between", ["SELECT 1", "PRAGMA user_version = 2"])
-@pytest.mark.parametrize(
-    "removal",
-    [
-        "DELETE FROM t WHERE id = 1",
-        "DROP TABLE t",
-        "REPLACE INTO tags SELECT * FROM copied",
-        "UPDATE tags SET name = 'b'; DELETE FROM tags",
-    ],
-)
-def test_indirect_removals_count(site, between, removal):
-    tags = "CREATE TABLE tags (name TEXT PRIMARY KEY, t INT REFERENCES t ON DELETE CASCADE, n INT) WITHOUT ROWID"
-    one = begin(site, f"{tags}; INSERT INTO tags VALUES ('a', 1, 0)")
-    one.execute("CREATE TEMP TABLE copied AS SELECT * FROM tags")
-    site.plain.execute("UPDATE tags SET n = 1")
-    with pytest.raises(SerializationFailure, match=OUTDATED):
-        run(one, between, *removal.split(";"))
+    assert run(one, "DELETE FROM shops WHERE id > 1", "COMMIT", "SELECT * FROM shops") == [(1, 2)]
 
 
 RENAME = "ALTER TABLE shops RENAME TO stores"
-
-
-@pytest.mark.parametrize("removal", ["DELETE FROM stores", "DROP TABLE stores", "ALTER TABLE stores DROP n"])
-@pytest.mark.parametrize(
-    "definitions",
-    [
-        RENAME,
-        f"{RENAME}; VACUUM",
-        f"{RENAME}; CREATE TABLE shops AS SELECT * FROM stores",
-        "CREATE TABLE stores AS SELECT * FROM shops; DROP TABLE shops",
-        "CREATE TABLE stores AS SELECT * FROM shops; DROP TABLE shops; CREATE TABLE shops AS SELECT * FROM stores",
-    ],
-)
-def test_a_source_counts_under_the_name_that_another_transaction_gives_it(pair, definitions, removal):
-    one, other = pair
-    run(one, "DROP TABLE IF EXISTS sales", "BEGIN", COPY)
-    run(other, *definitions.split(";"), "INSERT INTO stores VALUES (3, 3)")
-    with pytest.raises(SerializationFailure, match="renamed shops since"):
-        one.execute(removal)
-    assert run(one, "ROLLBACK", "SELECT sum(n) FROM stores") == [(6,)]
-
-
-MOVES = [
-    "ALTER TABLE {old} RENAME TO {new}",
-    "ALTER TABLE {old} RENAME TO {new}; CREATE TABLE {old} AS SELECT * FROM {new}",
-    "CREATE TABLE {new} AS SELECT * FROM {old}; DROP TABLE {old}",
-    "ALTER TABLE {old} RENAME TO {new}; VACUUM",
-]
-
-
-@pytest.mark.parametrize("seed", search(range(100), quick_count=2))
-def test_no_series_of_moves_hides_a_newer_row(pair, seed):
-    rng = random.Random(seed)
-    one, other = pair
-    run(one, "DROP TABLE IF EXISTS sales", "BEGIN", COPY)
-    name = "shops"
-    for _ in range(rng.randint(1, 4)):
-        new = rng.choice(sorted({"shops", "stores", "notes"} - {name}))
-        run(other, f"DROP TABLE IF EXISTS {new}", *rng.choice(MOVES).format(old=name, new=new).split(";"))
-        name = new
-    other.execute(f"INSERT INTO {name} VALUES (3, 3)")
-    with pytest.raises(SerializationFailure, match=OUTDATED):
-        one.execute(f"{rng.choice(['DELETE FROM', 'DROP TABLE'])} {name}")
 
 
 @pytest.mark.parametrize(("rename", "table"), [(RENAME, "notes"), ("ALTER TABLE notes RENAME TO memos", "memos")])
@@ -110,40 +33,6 @@ def test_a_rename_does_not_stop_removals_from_other_tables(pair, rename, table):
     run(one, "BEGIN", COPY)
     run(other, NOTE, ADD, rename)
     assert run(one, f"DELETE FROM {table}", "COMMIT", f"SELECT * FROM {table}") == []
-
-
-def test_truncate_checks_the_tables_of_its_cascade(typed):
-    one, other, _ = typed
-    run(
-        one,
-        "CREATE TABLE signs (shop int REFERENCES shops)",
-        "BEGIN",
-        "CREATE TEMP TABLE copied AS SELECT * FROM signs",
-    )
-    other.execute("INSERT INTO signs VALUES (1)")
-    with pytest.raises(SerializationFailure, match="changed signs since"):
-        one.execute("TRUNCATE shops CASCADE")
-
-
-@pytest.mark.parametrize("removal", ["DELETE FROM texts", "DROP TABLE texts"])
-def test_a_virtual_table_is_a_source_too(site, removal):
-    one = begin(site, "CREATE VIRTUAL TABLE texts USING fts5(body)")
-    one.execute("CREATE TEMP TABLE copied AS SELECT * FROM texts")
-    site.plain.execute("INSERT INTO texts VALUES ('new')")
-    one.execute("INSERT INTO texts VALUES ('own')")
-    with pytest.raises(SerializationFailure, match="changed texts since"):
-        one.execute(removal)
-
-
-@pytest.mark.parametrize("clause", ["", "FOR UPDATE"])
-def test_each_batch_has_its_own_copy(pair, clause):
-    one, other = pair
-    run(one, "BEGIN", COPY)
-    other.execute(ADD)
-    run(one, "SAVEPOINT s", "DELETE FROM copied", f"INSERT INTO copied SELECT * FROM (SELECT * FROM shops {clause}) s")
-    assert run(one, "DELETE FROM shops", "SELECT sum(n) FROM copied") == [(4,)]
-    with pytest.raises(SerializationFailure, match=OUTDATED):
-        run(one, "ROLLBACK TO s", "CREATE TEMP TABLE total AS SELECT sum(n) FROM shops", "DELETE FROM shops")
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", MAKE])
@@ -167,16 +56,12 @@ def test_a_conditional_definition_in_the_temporary_database_stops_nobody(site, f
 
 
 @pytest.mark.parametrize("removal", ["DROP TABLE shops", "DELETE FROM shops WHERE id = 1"])
-def test_a_copy_stays_current_through_definitions_and_the_collection_of_pages(pair, removal):
+def test_a_copy_keeps_its_rows_through_the_definitions_of_others(pair, removal):
     one, other = pair
-    session = one._driver.space.session
     run(one, "BEGIN", COPY)
-    copied_at = one._driver.space.head.sequence
     run(other, MAKE, "CREATE INDEX by_n ON shops (n)", NOTE)
     run(one, "SELECT * FROM notes", removal)
-    assert min(session.store.collector.reading.values())[0] == copied_at
     assert run(one, "COMMIT", "SELECT sum(n) FROM copied") == [(3,)]
-    assert not session.store.collector.reading
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", MAKE])

@@ -9,6 +9,7 @@ from quorate.kernel import marks
 from quorate.kernel.errors import Refused
 from quorate.server.sql import recent_commits
 from quorate.sql import LockTimeout, SerializationFailure
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.sim.sql.small_limits import lower_limits
 from tests.unit.test_sql_bystanders import ADD, typed  # noqa: F401  (a fixture)
 from tests.unit.test_sql_row_locks import db, site  # noqa: F401  (fixtures)
@@ -195,23 +196,6 @@ def test_a_definition_fails_above_read_committed_if_a_copy_is_outdated(pair):
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", MAKE])
-@pytest.mark.parametrize("copy", [COPY, "INSERT INTO kept SELECT * FROM shops"])
-@pytest.mark.parametrize(
-    "removal", ["DROP TABLE shops", "ALTER TABLE shops DROP COLUMN n", "ALTER TABLE shops RENAME TO old_shops"]
-)
-def test_a_rebuild_through_a_temporary_copy_loses_no_commit(pair, first, copy, removal):
-    one, other = pair
-    run(one, "CREATE TEMP TABLE kept (id INTEGER PRIMARY KEY, n INT)", "BEGIN", first, "SAVEPOINT s", copy)
-    other.execute(ADD)
-    one.execute("ALTER TABLE shops ADD c INT")
-    with pytest.raises(SerializationFailure, match="changed shops since it was copied"):
-        one.execute(removal)
-    run(one, "ROLLBACK TO s", copy)
-    other.execute(NOTE)
-    assert run(one, removal, "COMMIT", f"SELECT sum(n) FROM {'copied' if copy == COPY else 'kept'}") == [(4,)]
-
-
-@pytest.mark.parametrize("first", ["SELECT 1", MAKE])
 @pytest.mark.parametrize("level", ["read committed", "repeatable read"])
 def test_the_inserts_of_temporary_triggers_do_not_wait_for_ids(site, level, first):
     script = """CREATE TEMP TABLE wishes (t INT);
@@ -238,22 +222,6 @@ def test_an_id_that_a_temporary_trigger_has_seen_stays(site, new_id):
     assert run(one, "INSERT INTO wishes VALUES (0)", "COMMIT", "SELECT count(*) FROM wishes NATURAL JOIN child") == [
         (1,)
     ]
-
-
-@pytest.mark.parametrize("between", ["SELECT 1", MAKE, "PRAGMA user_version = 2"])
-@pytest.mark.parametrize("removal", ["DROP TABLE shops", "DELETE FROM shops"])
-def test_only_an_outdated_copy_stops_a_removal(pair, between, removal):
-    one, other = pair
-    run(one, COPY, "BEGIN", "UPDATE copied SET n = (SELECT max(n) FROM shops)")
-    other.execute(ADD)
-    run(one, between, "ALTER TABLE notes RENAME n TO shops" if between == MAKE else "SELECT 1")
-    with pytest.raises(SerializationFailure, match="since it was copied"):
-        one.execute(removal)
-    with pytest.raises(sqlite3.Error):
-        one.execute("SELECT * FROM shops")
-    run(one, "ROLLBACK", "DROP TABLE copied", "BEGIN", COPY)
-    other.execute(NOTE)
-    assert run(one, between, removal, "COMMIT", "SELECT sum(n) FROM copied") == [(4,)]
 
 
 @pytest.mark.parametrize(

@@ -74,6 +74,7 @@ def play_all(scenarios, keyspace="", dialect="sqlite"):
             ]
             for sql in connections:
                 stack.callback(sql.close)
+                sql._driver.space.has_wide_locks = False  # only a strict session has the locks of PostgreSQL
             connections[0].executescript(f"BEGIN; {SCHEMAS[dialect]} COMMIT")
             system = Quorate(bed, connections, stack.enter_context(futures.ThreadPoolExecutor(3)))
             return [play(scenario, system) for scenario in scenarios]

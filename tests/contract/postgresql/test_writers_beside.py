@@ -12,6 +12,7 @@ import quorate.sync
 from quorate.sql.concurrent import cached_ids
 from quorate.sql.typed import sequence_connection
 from tests.searches import search
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.sim.sql.small_limits import lower_limits
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -40,10 +40,10 @@ def test_clients_and_leaders_fail_in_waits_and_commits_without_an_anomaly_or_dam
     assert {name.split()[0] for name in counts if "struck" in name} == {"client", "node"}
 
 
-@pytest.mark.parametrize("seed", search(range(4, 16), quick_count=1))
+@pytest.mark.parametrize("seed", search(range(7, 19), quick_count=1))
 def test_without_faults_read_committed_fails_only_by_deadlock(seed, monkeypatch):
     with contextlib.ExitStack() as stack:
-        for path in PATHS if seed == 4 else PATHS[:1]:
+        for path in PATHS if seed == 7 else PATHS[:1]:
             stack.enter_context(marks.expect(path))
         run_row_campaign(seed, monkeypatch, has_faults=False)
 

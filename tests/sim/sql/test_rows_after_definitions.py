@@ -9,6 +9,7 @@ from quorate.sim.failures import ProgramFailed
 from quorate.sql import SerializationFailure
 from quorate.sql.concurrent.branches import Branch
 from tests.searches import search
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.sim.sql.row_campaign import RowCampaign, run_row_campaign
 from tests.sim.sql.small_limits import lower_limits
 from tests.sim.sql.test_planted_bugs import plant

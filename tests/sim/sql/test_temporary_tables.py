@@ -7,7 +7,9 @@ import pytest
 from quorate.kernel import marks
 from quorate.sim.failures import ProgramFailed
 from quorate.sql.concurrent.runs import StatementRun
+from quorate.sql.concurrent.workspace import Workspace
 from tests.searches import search
+from tests.sim.sql.narrow_locks import narrow_locks  # noqa: F401  (a fixture)
 from tests.sim.sql.row_campaign import RowCampaign, run_row_campaign
 from tests.sim.sql.small_limits import lower_limits
 from tests.sim.sql.test_planted_bugs import plant
@@ -60,6 +62,13 @@ def test_temporary_and_stored_rows_agree(monkeypatch, seed):
     if seed % 2:
         lower_limits(monkeypatch)
     with marks.expect("sql: a statement ran again"):
+        run_row_campaign(seed, monkeypatch, 100, kind=TemporaryCampaign)
+
+
+@pytest.mark.parametrize("seed", search(range(11, 15), quick_count=0))
+def test_they_agree_if_each_copy_locks_the_database(monkeypatch, seed):
+    monkeypatch.setattr(Workspace, "has_wide_locks", True)
+    with marks.expect("sql: a transaction with row locks took the turn"):
         run_row_campaign(seed, monkeypatch, 100, kind=TemporaryCampaign)
 
 

@@ -226,7 +226,7 @@ class Branch:
     def keys_for(self, text: str, parameters: Any, *, with_reads: bool) -> messages.Keys:
         """Return what a statement has to lock if it runs without a log."""
         space = self._space
-        with_sources = space.locks_sources and self.may_rebuild
+        with_sources = space.has_wide_locks and self.may_rebuild
         keys = table_keys(space.engine, self.schema, text, parameters, with_reads=with_reads, with_sources=with_sources)
         return keys | self._read_keys(text, parameters)
 
@@ -245,7 +245,7 @@ class Branch:
 
     def locks_sources_of(self, text: str, parameters: Any) -> bool:
         """Return whether a statement may be rebuilding a table, and so needs all rows of that."""
-        if not (self._space.locks_sources and self.may_rebuild and self.tables_read_by(text, parameters)):
+        if not (self._space.has_wide_locks and self.may_rebuild and self.tables_read_by(text, parameters)):
             return False
         return _fills_new_table(self.schema, _actions(self._space.engine, text, parameters))
 

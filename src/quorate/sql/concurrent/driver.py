@@ -332,6 +332,7 @@ class Driver:
     def _alone(self, statement: Statement, kind: StatementKind, items: Sequence[Any]) -> Outcome:
         tx = self._begin()
         tx.locks.statement = statement.shown
+        tx.may_rebuild = False
         if kind is StatementKind.SCHEMA:
             tx.level = READ_COMMITTED
         try:

@@ -397,3 +397,9 @@ def _common_tables(tokens: Tokens) -> Iterator[tuple[int, range]]:
         for place in tokens.level(start, verb):
             if tokens[place] in ("with", "recursive", ","):
                 yield place + 1, scope
+
+
+def is_impatient(text: str) -> bool:
+    """Return whether a statement with a locking clause says NOWAIT or SKIP LOCKED."""
+    tokens = Tokens(text)
+    return any(tokens.has(place, option) for place in range(len(tokens)) for option in _PATIENCES)

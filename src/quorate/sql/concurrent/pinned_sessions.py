@@ -6,6 +6,7 @@ from functools import partial
 import msgspec
 
 from quorate.common.sql_errors import OperationalError
+from quorate.kernel.errors import Denied
 from quorate.sql.concurrent.options import DriverOptions
 from quorate.sql.databases.keys import Step, repeated
 from quorate.sql.databases.sessions import Runner, Session
@@ -61,19 +62,18 @@ class PinnedSession(Session):
         if self.pinned is None:
             super().keep(head)
 
-    def keep_until_end(self, head: Head) -> None:
-        """Keep the shown version and all later ones until `stop_reading`, even if the workspace moves on."""
-        reading = self.store.collector.reading
-        reading.setdefault((self, "earlier"), reading.get(self, (head.sequence, self._now())))
+    def may_write(self) -> bool:
+        """Return whether its login has the right to change the database."""
+        try:
+            self.require_right_to_write()
+        except Denied:
+            return False
+        return True
 
     def stop_reading(self) -> None:
         """See `Session`."""
         if self.pinned is None:
-            self._release_versions()
-
-    def _release_versions(self) -> None:
-        self.store.collector.reading.pop((self, "earlier"), None)
-        super().stop_reading()
+            super().stop_reading()
 
     def stop_writing(self) -> None:
         """See `Session`."""
@@ -83,7 +83,7 @@ class PinnedSession(Session):
     def release(self) -> None:
         """Give up the turn and the version, although they are still pinned. Any thread may call it."""
         self.give_up_turn()
-        self._release_versions()
+        super().stop_reading()
 
     def commit(self, view: View, changes: Changes | None, steps: Sequence[Step]) -> View:
         """See `Session`."""

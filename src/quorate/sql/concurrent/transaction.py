@@ -1,7 +1,7 @@
 """The state of one open transaction, apart from its workspace."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -26,7 +26,6 @@ from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import RowLog, ScratchFile
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.concurrent.stored_runs import StoredRun
-from quorate.sql.concurrent.temporary_copies import RemovalCheck, TemporaryCopy
 from quorate.sql.concurrent.temporary_tables import BEGINNING, are_independent
 from quorate.sql.concurrent.transaction_marks import Savepoint, ShownResult
 from quorate.sql.concurrent.visits import Visit
@@ -68,7 +67,8 @@ class RowTransaction:
     settings: list[tuple[str, str | None, bool]] = field(default_factory=list)
     # Those of deferred triggers; see `sql/typed/routines/firing.py`.
     trigger_events: TaggedRows[Any] = field(default_factory=TaggedRows)
-    copies: list[TemporaryCopy] = field(default_factory=list)
+    # Whether a later statement could replace a table by the temporary copy that the running one makes.
+    may_rebuild: bool = True
     # Why it accepts nothing but a rollback.
     failure: Exception | None = None
     # Why not even a rollback to a savepoint helps.
@@ -158,10 +158,11 @@ class RowTransaction:
     @property
     def read_tables(self) -> tuple[str, ...]:
         """The tables whose changes concern its commit."""
-        return self._tables_of_results if self.level == SERIALIZABLE else ()
+        return self.tables_of_results if self.level == SERIALIZABLE else ()
 
     @property
-    def _tables_of_results(self) -> tuple[str, ...]:
+    def tables_of_results(self) -> tuple[str, ...]:
+        """The tables that its results have read."""
         return tuple({table: None for result in self.results for table in result.tables})
 
     def results_in_doubt(self, changed: messages.Keys | None) -> list[ShownResult]:
@@ -250,7 +251,7 @@ class RowTransaction:
                 locks.release(trail_count)
                 return None
             before_commit = len(locks.trail)
-            tables = self.read_tables if is_for_commit else self._tables_of_results
+            tables = self.read_tables if is_for_commit else self.tables_of_results
             request = messages.LockRequest(snapshot=space.head.tag, tables=tables)
             request.keys, request.written = {messages.COMMIT: messages.WRITE}, messages.Written({}, {})
             answer = locks.ask(request)  # the commits in progress may have no logs
@@ -325,6 +326,8 @@ class RowTransaction:
         """Show a version, unless a statement without a log needs the turn."""
         space = self.space
         if self.level != READ_COMMITTED:
+            if space.has_wide_locks:
+                return False
             # The driver does not find out what the queries of such a connection read.
             if len(space.engine.db_names()) > 2 or space.engine.authorizer is not None:
                 return False
@@ -394,11 +397,6 @@ class RowTransaction:
         self.has_turn = self.has_snapshot = True
         take_over_all_ids(space, locks)
 
-    def check_removal(self, tables: Iterable[str]) -> None:
-        """Fail if some tables, from which it removes rows without a log, differ from their temporary copies."""
-        if self.copies:
-            RemovalCheck(self.space, self.copies, None if self.has_turn else self.locks).of_tables(tables)
-
     # -- deferrable constraints --------
 
     def set_constraints(self, modes: Mapping[str, bool]) -> None:
@@ -465,7 +463,6 @@ class RowTransaction:
                 (self.orphans.rows, len(self.orphans.rows)),
                 space.defers_all,
                 len(self.trigger_events),
-                len(self.copies),
                 len(space.sequences.definitions),
                 had_log=not self.writes_pages,
             )
@@ -510,7 +507,6 @@ class RowTransaction:
             space.move(space.head)
         self.uses.cut(savepoint.use_count)
         self.trigger_events.cut(savepoint.event_count)
-        del self.copies[savepoint.copy_count :]
         del self.steps[savepoint.step_count :], self.settings[savepoint.setting_count :]
         if savepoint.had_log and self._can_resume_log(number):
             self._resume_log()

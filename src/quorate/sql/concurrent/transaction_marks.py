@@ -24,7 +24,6 @@ class Savepoint:
     orphans: tuple[OrphanList, int] = field(default_factory=lambda: (OrphanList(), 0))
     defers_all: bool = False
     event_count: int = 0
-    copy_count: int = 0
     # Of `OwnSequences.definitions`.
     definition_count: int = 0
     # Whether the log had all changes of stored tables.

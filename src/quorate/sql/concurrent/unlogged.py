@@ -87,7 +87,8 @@ def _says_temporary(statement: Statement) -> bool:
     return kind_of(statement) is StatementKind.OTHER and defines_temporary(statement.text)
 
 
-def _may_be_temporary(space: Workspace, statement: Statement) -> bool:
+def may_be_temporary(space: Workspace, statement: Statement) -> bool:
+    """Return False if it is clear without a plan that a statement is not one for temporary tables."""
     if not (space.temporary.exist or _says_temporary(statement)):
         return False
     if statement.verb != "create":
@@ -97,7 +98,7 @@ def _may_be_temporary(space: Workspace, statement: Statement) -> bool:
 
 def maybe_prepare_temporary_on_branch(space: Workspace, statement: Statement, parameters: Any) -> bool:
     """Prepare for a definition that changes only temporary tables. Return False for others."""
-    if not _may_be_temporary(space, statement):
+    if not may_be_temporary(space, statement):
         return False
     if not (_says_temporary(statement) or writes_only_temporary(space.engine, statement.text, parameters)):
         return False
@@ -111,7 +112,7 @@ def maybe_prepare_temporary(tx: RowTransaction, statement: Statement, parameters
     """Show a version for a statement that writes only temporary tables, and needs no lock. Return False for others."""
     space = tx.space
     text = statement.text
-    if tx.writes_pages or not _may_be_temporary(space, statement):
+    if tx.writes_pages or not may_be_temporary(space, statement):
         return False
     space.finish_queries()
     if tx.has_snapshot:

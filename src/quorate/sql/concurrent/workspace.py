@@ -69,6 +69,9 @@ def is_about_foreign_key(error: Exception) -> bool:
 class Workspace(ShownSchemas):
     """The part of one connection."""
 
+    # See `wide_locks.py`.
+    has_wide_locks = True
+
     def __init__(self, engine: apsw.Connection, file: DatabaseFile, session: PinnedSession) -> None:
         super().__init__(engine, file, session)
         self.recorder, self.deferrals = Recorder(engine), Deferrals(engine)
@@ -81,8 +84,6 @@ class Workspace(ShownSchemas):
         # SQLite knows number N as `qN`.
         self.savepoints: list[LogMark] = []
         self.defers_all = False
-        # Whether a branch locks the tables that it copies into a new one. PostgreSQL does not.
-        self.locks_sources = True
         self.cached_ids = CachedIds()
         self.sequences = OwnSequences(engine)
         # Queries that may still read from the shown version.

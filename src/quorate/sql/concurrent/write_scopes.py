@@ -3,37 +3,31 @@
 from collections.abc import Sequence
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch, table_keys
 from quorate.sql.concurrent.estimates import Estimates
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.limits import StatementClock
-from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
+from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, is_impatient, without_clauses
+from quorate.sql.concurrent.own_sequences import SEQUENCES
 from quorate.sql.concurrent.runs import UnloggableError
-from quorate.sql.concurrent.temporary_copies import (
-    RemovalCheck,
-    copies_by,
-    dropped_names,
-    has_temporary_rows,
-    watched_removals,
-)
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.unlogged import (
+    may_be_temporary,
     maybe_prepare_temporary,
     maybe_prepare_temporary_on_branch,
     run_unlogged,
     write_checked,
     write_each_checked,
 )
+from quorate.sql.concurrent.wide_locks import FILLING_VERBS, copies_into_temporary, has_outdated_results
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sqlcore import Tokens, messages
-
-_FILLING_VERBS: Final = ("create", "insert", "replace", "update", "with")
 
 
 class WriteScope(Enum):
@@ -63,7 +57,6 @@ class ScopedWrite:
         self.scope = self._narrowest_scope()
         if self._kind is StatementKind.WRITE and space.sequences.includes_ids:
             space.sequences.may_have_moved = True
-        self._renews_copies = tx is not None and bool(tx.copies) and not has_temporary_rows(space)
 
     @property
     def is_undoable(self) -> bool:
@@ -73,6 +66,10 @@ class ScopedWrite:
     def _narrowest_scope(self) -> WriteScope:
         tx = self._tx
         if tx is None or tx.has_turn or not self._is_plain:
+            return WriteScope.DATABASE
+        if self._may_begin_rebuild(tx):
+            if tx.branch is not None:
+                maybe_prepare_temporary_on_branch(self._space, self._statement, self._items[0])
             return WriteScope.DATABASE
         if maybe_prepare_temporary(tx, self._statement, self._items[0]):
             return WriteScope.NOTHING
@@ -88,6 +85,17 @@ class ScopedWrite:
             return WriteScope.TABLES
         return self._scope_on(tx.branch)
 
+    def _may_begin_rebuild(self, tx: RowTransaction) -> bool:
+        """Return whether it makes a temporary copy that could replace its source. See `wide_locks.py`."""
+        space = self._space
+        if not (space.has_wide_locks and tx.may_rebuild and may_be_temporary(space, self._statement)):
+            return False
+        if self._statement.verb not in FILLING_VERBS and not space.schema_of("temp").triggers:
+            return False
+        if not copies_into_temporary(tx, self._without_clauses()[0], self._items[0]):
+            return False
+        return space.session.may_write() and not has_outdated_results(tx)
+
     def _scope_on(self, branch: Branch) -> WriteScope:
         space = self._space
         engine = space.engine
@@ -101,6 +109,9 @@ class ScopedWrite:
             branch.lock({})
             return WriteScope.NOTHING
         if branch.locks_sources_of(text, parameters) or any(map(branch.has_other_keys, keys)):
+            return WriteScope.TABLES
+        # See `wide_locks.py`. Sequences belong to no table, and NOWAIT and SKIP LOCKED must not wait for one.
+        if space.has_wide_locks and SEQUENCES not in keys and not (is_locking and is_impatient(self._statement.text)):
             return WriteScope.TABLES
         if self._kind is StatementKind.LOCKING:
             if space.schema.listing.has_virtual_table:  # as any query, it locks those that it reads
@@ -143,30 +154,11 @@ class ScopedWrite:
             return None
         finally:
             self.has_rolled_back = locking.has_rolled_back
-        if tx.copies:
-            RemovalCheck(space, tx.copies, tx.locks).of_rows(run.changes)
-        if run.plan.writes_temporary:
-            self._note_copies(tx, self._without_clauses()[0])
         if tx.branch is not None:
             marks.hit("sql: a branch locked rows")
             if space.counts_violations and not was_counting:  # see `orphans.py`
                 space.clear_violation_count()
         return Outcome(run.rows, run.plan.columns, run.count if statement.changes_rows else -1)
-
-    def _note_copies(self, tx: RowTransaction, text: str) -> None:
-        """Remember the stored tables from which it fills a temporary one. See `temporary_copies.py`."""
-        space = self._space
-        verb = self._statement.verb
-        may_fill = verb in _FILLING_VERBS or (verb == "delete" and space.schema_of("temp").triggers)
-        if not (space.locks_sources and may_fill):
-            return
-        plan = space.plans.reads_of(space.engine, text, self._items[0])
-        known = {one.source for one in tx.copies if not self._renews_copies or one.version.tag == space.head.tag}
-        for copy in copies_by(space, plan) if plan.writes_temporary else ():
-            is_locked = tx.locks.held.get(copy.owner) == messages.WRITE or (tx.branch and tx.branch.is_own(copy.source))
-            if copy.source not in known and not is_locked:
-                tx.copies.append(copy)
-                space.session.keep_until_end(space.head)
 
     def lock_tables(self) -> None:
         """Get the locks of the scope TABLES, or else widen that."""
@@ -180,22 +172,9 @@ class ScopedWrite:
         assert self.scope is not WriteScope.ROWS, "row locks come from a log"
         tx = self._tx
         space = self._space
+        statement = self._statement
         text, _ = self._without_clauses()
         space.check_schema()
-        if tx is not None and space.temporary.exist and self.scope is not WriteScope.DATABASE:
-            self._note_copies(tx, text)
-        if tx is None or not tx.copies:
-            return self._run_unlogged(text)
-        tx.check_removal(dropped_names(space.engine, text))
-        with watched_removals(space.engine) as tables:
-            outcome = self._run_unlogged(text)
-        tx.check_removal(tables)
-        return outcome
-
-    def _run_unlogged(self, text: str) -> Outcome:
-        tx = self._tx
-        space = self._space
-        statement = self._statement
         if self._kind in (StatementKind.SCHEMA, StatementKind.OTHER):
             space.note_definition()
         write = partial(run_unlogged, space.engine, statement, text)

@@ -84,7 +84,7 @@ class Database(Connection):
         """Make a typed connection a session of PostgreSQL: errors abort transactions, and `now()` is the cluster's."""
         self._is_strict = True
         self._typed.driver.companion.has_cluster_time = True
-        self._typed.driver.space.locks_sources = False
+        self._typed.driver.space.has_wide_locks = False
 
     @property
     def _is_aborted(self) -> bool:

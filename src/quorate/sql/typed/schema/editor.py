@@ -15,7 +15,6 @@ import apsw
 from quorate.common.commands import needs_format
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.known_listings import DefinitionWatch, current_listing
-from quorate.sql.concurrent.temporary_copies import dropped_names
 from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.routines.model import unstorable_call
@@ -214,9 +213,6 @@ class Editor:
             self.guarded(lambda: tx.locks.ask(messages.LockRequest()))
         count = space.definition_count
         self.guarded(lambda: tx.lock_for_definition(wanted))
-        if tx.copies:
-            removed = names if Tokens(self._text)[0] == "truncate" else dropped_names(self.engine, self._text)
-            self.guarded(lambda: tx.check_removal(removed))
         if is_first and (space.head.schema != self._first_schema or space.definition_count != count):
             self._catalog = None
         if is_first and len(names) < len(tables):

@@ -111,9 +111,11 @@ def insert_rows(editor: Editor, table: TableDefinition, query: str, *, may_rebui
     rows = f"WITH quorate_rows {listed(one.name for one in table.columns)} AS ({running_text(editor, query)})"
     if (branch := editor.tx.branch) is not None:
         branch.may_rebuild = may_rebuild
+    editor.tx.may_rebuild = may_rebuild
     try:
         editor.site.run(f"INSERT INTO {quoted(table.name)} {rows} SELECT {values} FROM quorate_rows")
     finally:
+        editor.tx.may_rebuild = True
         if branch is not None:
             branch.may_rebuild = True
     if editor.schema_of(table.name) == "temp":  # after FOR UPDATE, the latest change may be that of a replay
