@@ -28,6 +28,7 @@ IMPORTED_BY_MODULE = (
         "lab.demo.run",
         "kernel.processes",
         "runtime.encryption",
+        "server.problems",
         "services.methods",
         "services.objects.fetching",
         "services.objects.peers",

@@ -206,7 +206,7 @@ def add_member(
 
 
 def _warn_of_missing_logins(access: Access, node: int, redis: str = "") -> None:
-    """Say which settings of the logins a new node lacks. The node is added by now, so this never fails."""
+    """Print which settings of the logins a new node lacks. The node is added by now, so this never fails."""
     with contextlib.suppress(QuorateError):
         for _ in range(_NOTICE_ATTEMPT_COUNT):
             status = json.loads(access.ask(b"STATUS", timeout=2.0))

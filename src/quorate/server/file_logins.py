@@ -231,7 +231,8 @@ class FileLogins:
     def _refuse_waiting_requests(self) -> None:
         """Refuse what strangers have sent before this node knew better, and what now waits for its first leader."""
         node = self._node
-        node.refuse_early_requests()
+        if node.early is not None:
+            node.early.refuse_held()
         for replica in node.replicas.values():
             replica.group.expire(Instant(node.env.clock.now() + node.config.request_timeout + 1))
         node.turn.ask()

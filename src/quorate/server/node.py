@@ -69,6 +69,10 @@ class Node:
     # Set before the start if its machine may be reset, as every real one may; see `splits` and `founding.py`.
     watches_splits = False
     _splits: SplitWatch | None = None
+    # Whether it found a log at its start.
+    has_restarted = False
+    # Holds the requests of a node that belongs to no cluster yet.
+    early: EarlyRequests | None = None
 
     def __init__(
         self,
@@ -86,8 +90,6 @@ class Node:
         self.config = config
         self.turn = Turn(env.clock)
         self.started_ms = env.clock.wall_ns() // 1_000_000
-        # Whether it found a log at its start.
-        self.has_restarted = False
         self.tracer = tracer
         self._configure_tracer()
         self.timings = Timings(env.clock, tracer)
@@ -127,8 +129,6 @@ class Node:
         self.why_not_new = ""
         self.healer: Healer | None = None
         self._client_tls = client_tls
-        self._early: EarlyRequests | None = None
-        self.refuse_early_requests: Callable[[], None] = lambda: None
         self._context: PartContext | None = None
         self._chooser: Chooser | Gate | None = None
         self.gate: Gate | None = None
@@ -234,8 +234,7 @@ class Node:
             return founding.refusal or why_unconfirmed(self.config, self.first)
 
         if why_held() is not None:
-            early = self._early = EarlyRequests(self.context, self._lanes, why_held)
-            self.refuse_early_requests = early.refuse_held
+            early = self.early = EarlyRequests(self.context, self._lanes, why_held)
             lanes, self._lanes = self._lanes, early.lanes
 
             def maybe_serve() -> None:
@@ -349,8 +348,8 @@ class Node:
         if self.is_stopped:
             return
         self.is_stopped = self.env.background.is_stopped = True
-        if self._early is not None:
-            self._early.stop()
+        if self.early is not None:
+            self.early.stop()
         if self.healer is not None:
             await self.healer.stop()
         if self.sql is not None:
@@ -382,8 +381,8 @@ class Node:
         """Refuse all requests and peers. This is for a failed node whose process does not exit."""
         if not self.is_stopped:
             self.links.set_isolated(is_isolated=True)
-            if self._early is not None:
-                self._early.stop()
+            if self.early is not None:
+                self.early.stop()
             for part in self.parts.values():
                 part.stop()
             for replica in self.replicas.values():
