@@ -440,7 +440,7 @@ def _window(window: nodes.Window, scope: Scope) -> str:
     if scope.unit.facts.has(window.frame, Role.VOLATILE):
         raise unsupported("a volatile function in the offset of a frame", "pass its result as a parameter")
     if offsets and frame[0] == "range" and len(window.order) == 1:
-        key, *distances = _as_numbers(scope.value(window.order[0].term), offsets)
+        key, *distances = _as_numbers(scope.value(window.order[0].term), frame)
         order = " ORDER BY " + sort_key(key.ordered, key, window.order[0])
     else:
         distances = [coerced(one, INT8, "assignment") for one in offsets]
@@ -449,12 +449,22 @@ def _window(window: nodes.Window, scope: Scope) -> str:
     return " ".join([partition + order, *words]).strip()
 
 
-def _as_numbers(key: Value, offsets: list[Value]) -> list[Value]:
+def _as_numbers(key: Value, frame: list[str | Value]) -> list[Value]:
     """Return the key and the offsets of RANGE as numbers that SQLite adds exactly."""
     name = key.type.name
+    offsets = [one for one in frame if isinstance(one, Value)]
     if name in (*INTEGERS, "float4", "float8"):
         return [key, *(coerced(one, INT8 if name in INTEGERS else FLOAT8, what="the offset") for one in offsets)]
     if name == "numeric" and key.type.modifiers and 0 <= key.type.modifiers[1] <= key.type.modifiers[0] <= 18:
         factor = Value(literal(str(10 ** key.type.modifiers[1])), SqlType(name))
-        return [coerced(applied("trunc", [applied("*", [one, factor])]), INT8, "explicit") for one in (key, *offsets)]
+        numbers = [applied("trunc", [applied("*", [key, factor])])]
+        for place, offset in enumerate(frame):
+            if isinstance(offset, Value):
+                # A bound between two possible keys moves towards the inside of the frame.
+                is_end = "and" in frame[:place]
+                rounds_up = frame[place + 1] == ("preceding" if is_end else "following")
+                scaled = applied("*", [offset, factor])
+                whole = applied("ceil" if rounds_up else "floor", [scaled])
+                numbers.append(whole.renamed(f"iif({applied('sign', [scaled]).sql} + 0 < 0, '-1', {whole.sql})"))
+        return [coerced(number, INT8, "explicit") for number in numbers]
     raise unsupported(f"RANGE with an offset on the type {key.type}", "use ROWS, or order by an integer")

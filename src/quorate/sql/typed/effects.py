@@ -38,6 +38,8 @@ class _Action(NamedTuple):
     name: str
     is_deferrable: bool
     caused: _Event
+    # Whether SQLite would set a default that was dropped. See `has_old_default`.
+    sets_old_default: bool
 
 
 def effects_of(change: nodes.Query | nodes.Change, catalog: Catalog) -> Effects:
@@ -133,7 +135,9 @@ def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
             caused = _Event(folded(child.name), frozenset(map(folded, key.columns)))
             if event.updated is None and name == "cascade":
                 caused = caused._replace(updated=None)
-            actions.append(_Action(event.table, folded(child.name), name, key.is_deferrable, caused))
+            columns = filter(None, map(child.column, key.columns))
+            sets_old_default = name == "set default" and any(one.stored.default and not one.default for one in columns)
+            actions.append(_Action(event.table, folded(child.name), name, key.is_deferrable, caused, sets_old_default))
             if name != "restrict" and caused not in events:
                 events.append(caused)
     return actions
@@ -142,8 +146,11 @@ def _actions(first: _Event, catalog: Catalog) -> list[_Action]:
 def _depend_on_timing(actions: list[_Action]) -> bool:
     """Return whether actions lead back to an earlier table, or one of them changes what RESTRICT looks at.
 
-    SET CONSTRAINTS would also make SQLite defer RESTRICT, which PostgreSQL never does.
+    SET CONSTRAINTS would also make SQLite defer RESTRICT, which PostgreSQL never does. And only late actions know that
+    a default was dropped.
     """
+    if any(action.sets_old_default for action in actions):
+        return True
     order = TopologicalSorter[str]()
     for action in actions:
         order.add(action.child, action.parent)

@@ -17,6 +17,8 @@ class Constant:
     """A literal."""
 
     value: int | Decimal | str | bytes | None
+    # Whether a plus sign stood before it. Then a key does not mean a column of the result.
+    has_plus: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)
@@ -35,6 +37,8 @@ class Reference:
     # Whether it is a word such as current_user. That is a function, unless a table from SQLite has such a column.
     is_keyword: bool = False
     has_schema: bool = field(default=False, compare=False)
+    # See `Constant`.
+    has_plus: bool = field(default=False, compare=False)
 
 
 @dataclass(slots=True)

@@ -89,7 +89,10 @@ def _in_order(rows: Rows, query: nodes.Query, scope: Scope) -> Rows:
         return rows
     rows = rows._replace(volatility=scope.unit.facts.volatility(query.body)).wrapped()
     outputs = [Output(nodes.Constant(at), one) for at, one in enumerate(rows.columns, 1)]
-    keys = [compile_key(one.term, outputs, scope.inner()) for one in query.order]
+    terms = [one.term for one in query.order]
+    if isinstance(query.body, nodes.Compound):  # PostgreSQL refuses +2 here, and released programs mean the position
+        terms = [nodes.Constant(term.value) if isinstance(term, nodes.Constant) else term for term in terms]
+    keys = [compile_key(term, outputs, scope.inner()) for term in terms]
     if scope.unit.has_fast_forms and query.limit is None and query is scope.unit.tree:
         keys = fast_order(keys, query, scope, may_use_index=False)
     return sorted_rows(rows, keys, query.order)
@@ -112,6 +115,8 @@ def compile_common(
             if not table.is_copy:
                 scope.common_names[folded(table.name)] = table.name
 
+        if table.may_recurse:
+            scope.unit.recursive_tables[id(table.query.body)] = table
         declare((rows := compile_query(table.query, scope, declare if table.may_recurse else None)).columns)
         is_recursive = table.may_recurse and _uses_of(table, table.query)
         is_read_once = bool(rows.volatility and query and _is_read_once(table, query, scope))
@@ -258,11 +263,36 @@ def _compound(compound: nodes.Compound, scope: Scope, on_first: Callable[[list[V
     )
     if operator in ("INTERSECT", "EXCEPT") and scope.unit.facts.has(compound, Role.EFFECT):
         return _from_all_rows(operator, [first, *others])
+    last = compound.parts[-1]
+    is_distinct = isinstance(last.body, nodes.Select) and last.body.is_distinct
+    if operator == "UNION ALL" and is_distinct and _recursive_parts(compound, scope) == [last]:
+        return _distinct_in_each_round([first, *others], scope.unit)
     for start in range(0, len(others), _PART_COUNT_MAX):  # SQLite takes 500
         first = first.wrapped() if start else first
         after = first.after + "".join(f" {operator} {one.text()}" for one in others[start : start + _PART_COUNT_MAX])
         first = Rows(first.columns, first.before, after, is_plain=False, is_part=False)
     return first._replace(is_equated=scope.unit.has_fast_forms and operator != "UNION ALL")
+
+
+def _recursive_parts(compound: nodes.Compound, scope: Scope) -> list[nodes.Query]:
+    """Return the parts that read the table of WITH whose query this is."""
+    table = scope.unit.recursive_tables.get(id(compound))
+    return [part for part in compound.parts if table is not None and _uses_of(table, part)]
+
+
+def _distinct_in_each_round(parts: list[Rows], unit: Unit) -> Rows:
+    """Compile a recursive UNION ALL whose last part has DISTINCT.
+
+    PostgreSQL runs that part once for all rows of the previous round, and SQLite once for each row. So each row gets
+    the number of its round as a hidden column, and UNION merges the rows that are equal in that too. The rows of the
+    first round must all stay, so another hidden column makes them differ.
+    """
+    *seeds, step = parts
+    round_name = unit.new_alias()
+    seed_rows = " UNION ALL ".join(seed.text() for seed in seeds)
+    later_rows = step._replace(after=f", {round_name} + 1, 0{step.after}").text()
+    after = f", 0 AS {round_name}, row_number() OVER () FROM ({seed_rows}) UNION {later_rows}"
+    return Rows(seeds[0].wrapped().columns, after=after, is_plain=False, is_part=False)
 
 
 def _widen_recursion(

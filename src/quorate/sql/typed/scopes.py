@@ -141,6 +141,8 @@ class Unit:
     other_spellings: list[tuple[nodes.FromItem | nodes.Reference, str]] = field(default_factory=list)
     # What is compiled in place of a query, by its id. See `Query.has_outer_order`.
     enclosing_queries: dict[int, nodes.Query] = field(default_factory=dict)
+    # Each table of WITH RECURSIVE, by the id of the body of its query.
+    recursive_tables: dict[int, nodes.CommonTable] = field(default_factory=dict)
     facts: Facts = field(init=False)
 
     def __post_init__(self) -> None:

@@ -25,6 +25,7 @@ from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.transaction_commands import command_of
+from quorate.sql.typed.utility_syntax import check_syntax
 
 _CONTROL_VERBS: Final = ("begin", "start", "commit", "end", "rollback", "savepoint", "release")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")
@@ -73,6 +74,8 @@ class ScriptRun:
         for one in statements:  # a syntax error must stop even what a rollback would not undo
             if one.verb in COMPILED_VERBS:
                 parse(one.text, is_strict=self.connection._is_strict)
+            elif self.connection._is_strict:
+                check_syntax(one)
         start = 0
         for end, one in enumerate(statements[:-1], 1):
             if one.verb == "vacuum":

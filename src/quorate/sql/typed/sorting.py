@@ -43,12 +43,12 @@ def _named_outputs(name: str, outputs: list[Output], scope: Scope, *, prefers_in
 def compile_key(term: nodes.Term, outputs: list[Output], scope: Scope, *, prefers_input: bool = False) -> QueryKey:
     """Compile a key. A number or a bare name can mean a column of the result."""
     facts = scope.unit.facts
-    if isinstance(term, nodes.Constant) and type(position := term.value) is int:
+    if isinstance(term, nodes.Constant) and type(position := term.value) is int and not term.has_plus:
         if not 1 <= position <= len(outputs):
             raise sql_error("42P10", f"position {position} of ORDER BY or GROUP BY is not in select list")
         return QueryKey(*outputs[position - 1], position)
     if isinstance(term, nodes.Reference) and not term.table:
-        found = _named_outputs(term.column, outputs, scope, prefers_input=prefers_input)
+        found = _named_outputs(term.column, outputs, scope, prefers_input=prefers_input or term.has_plus)
         if not all(facts.is_same(one.term, found[0].term) for one in found):
             raise sql_error("42702", f'"{term.column}" in ORDER BY or GROUP BY is ambiguous')
         if found:

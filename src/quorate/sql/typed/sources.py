@@ -20,6 +20,7 @@ from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.stored_views import (
     depends_on_session,
     is_as_stored,
+    is_outdated,
     tables_as_created,
     with_announced_types,
     zone_of_literals,
@@ -263,8 +264,8 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
             raise outdated_view(view.name)
         return rows._replace(columns=with_names(rows.columns, names))
     all_nodes = list(nodes_of_view(view, unit.relations))
-    follows_session = any(depends_on_session(one, unit) for one in below)
-    needs_source = follows_session or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
+    has_other_rows = any(depends_on_session(one, unit) or is_outdated(one, unit) for one in below)
+    needs_source = has_other_rows or Role.EFFECT in volatility or any(map(_quantifies_call, all_nodes))
     if volatility and unit.has_locking_clause:  # the clause would not reach a subquery that the stored text keeps
         needs_source = True
     gains = unit.has_fast_forms or may_have_late_terms(all_nodes)
@@ -276,7 +277,7 @@ def _expanded_view(item: nodes.FromItem, view: Relation, scope: Scope) -> Rows |
     rows = _view_rows(item, view, scope, tables)
     if len(rows.columns) != len(view.columns):  # its * has got more columns
         del unit.subqueries[id(item)]
-        return with_stored_names(rows, view.name, names) if follows_session else None
+        return with_stored_names(rows, view.name, names) if has_other_rows else None
     return rows._replace(columns=with_names(rows.columns, names))
 
 

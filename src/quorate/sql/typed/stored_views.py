@@ -2,8 +2,10 @@
 
 import sqlite3
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
+from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE, in_zone
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
@@ -12,7 +14,8 @@ from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Rows, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
-from quorate.sqlcore import Tokens
+from quorate.sql.typed.volatility import nodes_of_source
+from quorate.sqlcore import Tokens, folded
 
 
 def _columns_in(tokens: Tokens) -> Counter[tuple[str, str]]:
@@ -45,6 +48,25 @@ class EarlierTables:
     def enums(self) -> Mapping[str, tuple[str, ...]]:
         """See `Relations`."""
         return self._catalog.enums()
+
+
+class _ChangedTables(NamedTuple):
+    """`Relations` in which each table is replaced by a variant."""
+
+    catalog: Relations
+    change: Callable[[Relation], Relation]
+
+    def relation(self, name: str) -> Relation | None:
+        table = self.catalog.relation(name)
+        return None if table is None else self.change(table)
+
+    def enums(self) -> Mapping[str, tuple[str, ...]]:
+        return self.catalog.enums()
+
+
+def without_nulls(table: Relation) -> Relation:
+    """Return a table as if all its columns were NOT NULL."""
+    return table._replace(columns={name: column._replace(is_nullable=False) for name, column in table.columns.items()})
 
 
 def _rows_now(view: Relation, outer: Unit) -> Rows | None:
@@ -107,6 +129,61 @@ def is_as_stored(view: Relation, outer: Unit) -> bool:
     """Return whether the source of a view still compiles to its text. A new column can change what a name means."""
     text = _text_now(view, outer)
     return text is not None and view.definition.endswith(text)
+
+
+def _text_with(tables: Relations, view: Relation, outer: Unit) -> str | None:
+    return _text_now(view, Unit(tables, outer.compile_term, outer.compile_query))
+
+
+def needs_primary_key(view: Relation, table: str, outer: Unit) -> bool:
+    """Return whether a view groups by the primary key of a table, and shows other columns of that table."""
+
+    def without_key(relation: Relation) -> Relation:
+        return relation._replace(key=()) if folded(relation.name) == folded(table) else relation
+
+    assert outer.relations is not None, "the view was found there"
+    tables = tables_as_created(view, outer) or outer.relations
+    is_valid = _text_with(tables, view, outer) is not None
+    return is_valid and _text_with(_ChangedTables(tables, without_key), view, outer) is None
+
+
+def handles_more_nulls(text: str, stored: str) -> bool:
+    """Return whether a text has more of what the compiler writes for NULL than a stored one."""
+    own, other = Tokens(text), Tokens(stored)
+    has_more_tests = any(own.words.count(word) > other.words.count(word) for word in ("nulls", "coalesce", "iif"))
+    return has_more_tests or bool(_columns_in(own) - _columns_in(other))
+
+
+def _was_miscompiled(node: object) -> bool:
+    """Return whether releases before 0.5 may have stored a wrong text for a node."""
+    match node:
+        case nodes.CommonTable(may_recurse=True, query=nodes.Query(nodes.Compound("union all", [*_, last]))):
+            return isinstance(last.body, nodes.Select) and last.body.is_distinct
+        case nodes.Window(frame=["range", *bounds]):
+            return not all(isinstance(bound, str) for bound in bounds)
+        case nodes.Constant(has_plus=True) | nodes.Reference(has_plus=True):
+            return True
+    return False
+
+
+def is_outdated(view: Relation, outer: Unit) -> bool:
+    """Return whether the stored text of a view may be wrong: it relies on a dropped NOT NULL, or has an old fault."""
+    assert outer.relations is not None, "the view was found there"
+    if not view.query or is_as_stored(view, outer):
+        return False
+    try:
+        tables = tables_as_created(view, outer) or outer.relations
+    except sqlite3.NotSupportedError:  # its source has missed a rename, so only its text is right
+        return False
+    text = _text_with(tables, view, outer)
+    if text is not None:
+        if view.definition.endswith(text):
+            return False
+        if any(map(_was_miscompiled, nodes_of_source(view.query))):
+            return True
+        if not handles_more_nulls(text, view.definition):
+            return False
+    return _text_with(_ChangedTables(tables, without_nulls), view, outer) not in (text, None)
 
 
 def refuse_captured_names(view: Relation, outer: Unit) -> None:

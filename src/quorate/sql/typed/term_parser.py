@@ -276,12 +276,14 @@ class TermParser(Reader, ABC):
         if self.take("-", "+", "~", "!!", "@"):
             term = self.expression(_SIGN if word in "+-" else _SUM)
             if word == "-" and isinstance(term, Constant) and type(term.value) is int:
-                return Constant(-term.value)
+                return Constant(-term.value, term.has_plus)
             may_be_text = isinstance(term, nodes.Parameter) or (
                 isinstance(term, Constant) and isinstance(term.value, str)
             )
             if word == "+" and not may_be_text:
                 self.after_plus.append(term)
+                if isinstance(term, Constant | nodes.Reference):
+                    term.has_plus = True
                 return term
             return Operation(word, [term])
         return nodes.Star() if self.take("*") else self._literal(word)

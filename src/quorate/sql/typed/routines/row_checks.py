@@ -1,7 +1,8 @@
 """The checks that SQLite would not evaluate as PostgreSQL does. A write tests its rows for these itself.
 
 The stored text of a check has the time zone of its definition, but PostgreSQL takes that of the session. And SQLite
-skips a check whose columns an update does not set, although an old row may violate one that is NOT VALID.
+skips a check whose columns an update does not set, although an old row may violate one that is NOT VALID. For texts
+that rely on a dropped NOT NULL, see `null_assumptions.py`.
 """
 
 import sqlite3
@@ -19,6 +20,7 @@ from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition
+from quorate.sql.typed.schema.null_assumptions import outdated_keys, outdated_texts
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import Values, folded, quoted
@@ -32,6 +34,8 @@ class RowCheck(NamedTuple):
     # It takes a row, and gives whether that fails in this session, and whether it fails the stored text.
     query: str
     depends_on_zone: bool
+    # Whether it stands for a generated column or an index, whose stored text "fails" if it gives a wrong value.
+    is_outdated_text: bool = False
 
     def require(self, engine: apsw.Connection, row: Values) -> None:
         """Raise an error unless a row may be written."""
@@ -39,6 +43,9 @@ class RowCheck(NamedTuple):
         if fails_here:
             text = f'new row for relation "{self.table}" violates check constraint "{self.name}"'
             raise violation("23514", text, self.table, constraint=self.name)
+        if fails_as_stored and self.is_outdated_text:
+            what = f'a NULL in this row, which "{self.name}" of "{self.table}" was not compiled for,'
+            raise unsupported(what, "repeat ALTER COLUMN … DROP NOT NULL for its columns")
         if fails_as_stored:
             what = f'a row that violates the check "{self.name}" only in the time zone of its definition'
             raise unsupported(what, "write AT TIME ZONE in the check")
@@ -67,12 +74,20 @@ def checks_of(name: str, updated: frozenset[str], catalog: Catalog) -> list[RowC
             if local != one.stored or (is_skipped and not one.is_valid):
                 query = f"SELECT NOT ({local}), NOT ({one.stored}) FROM ({given_row(table)})"
                 checks.append(RowCheck(table.name, one.name, query, depends_on_zone=local != one.stored))
+    outdated = [text for text in outdated_texts(table) if text.kind != "check"]
+    for index in table.all_indexes:
+        if index.is_unique or index.constraint:  # queries do not use an index with another text
+            definition = catalog.by_name[folded(index.name)].sql
+            outdated += [text for text in outdated_keys(table, index, definition) if text.stored in definition]
+    for text in outdated:
+        query = f"SELECT 0, ({text.stored}) IS NOT ({text.current}) FROM ({given_row(table)})"
+        checks.append(RowCheck(table.name, text.name, query, depends_on_zone=False, is_outdated_text=True))
     return checks
 
 
 @lru_cache(1024)
 def _local_text(zone: str, table: TableDefinition, check: ConstraintDefinition) -> str:
-    """Return a check for the zone of the session. If no zone matters, that is its stored text."""
+    """Return a check for the zone of the session. If no zone matters, that is its stored text, unless outdated."""
 
     def compiled() -> str:
         with with_literals_in(zone_of_literals(check.stored)), with_own_functions(foreign_calls(check.stored)):
@@ -82,6 +97,8 @@ def _local_text(zone: str, table: TableDefinition, check: ConstraintDefinition) 
         local = compiled()
     except sqlite3.Error:  # an earlier release has accepted it
         return check.stored
+    if any((text.kind, text.name) == ("check", check.name) for text in outdated_texts(table)):
+        return local
     with in_zone("" if zone else "Etc/GMT+1"):
         return check.stored if compiled() == local else local
 

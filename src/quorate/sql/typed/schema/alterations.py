@@ -9,7 +9,7 @@ from quorate.sql.typed.routines import trigger_definitions
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema import identities
 from quorate.sql.typed.schema.columns import INTEGER_BITS
-from quorate.sql.typed.schema.conversions import change_type
+from quorate.sql.typed.schema.conversions import change_type, drop_not_null
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
@@ -37,6 +37,7 @@ from quorate.sql.typed.schema.sequence_owners import (
 from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_ids, validate, without_constraint
 from quorate.sql.typed.schema.texts import columns_of, mentioned, renamed
 from quorate.sql.typed.schema.views import (
+    drop_key_users,
     drop_users,
     refuse_dependent,
     refuse_materialized_users,
@@ -181,7 +182,8 @@ class Alteration:
         elif parser.take("drop not null"):
             if column.identity not in ("", "serial") or column.name in self._table.primary_key:
                 raise sql_error("42P16", f'column "{column.name}" is in a primary key or has an identity')
-            editor.rewrite_table(with_column(self._table, column := replace(column, is_nullable=True)))
+            drop_not_null(editor, self._table, column)
+            column = column_in(self._table, column.name)
             if column.stored.default and not column.default:
                 self.set_default(column, "")
         elif column.generated and parser.take("set expression as"):
@@ -368,6 +370,8 @@ class Alteration:
             self._editor.rewrite_table(without_constraint(self._table, one.name))
             return
         self.release_key(one.name, cascades=cascades)
+        if one.kind == "primary key":
+            drop_key_users(self._editor, self._name, one.name, cascades=cascades)
         if one.index is not None:
             drop_index(self._editor, one.name)
         else:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.effects import read_tables
-from quorate.sql.typed.local_times import ZONE, with_literals_in
+from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.routines.function_calls import FunctionCalls
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK
 from quorate.sql.typed.schema.columns import INTEGER_BITS, relation_of, typed_column
@@ -18,6 +18,7 @@ from quorate.sql.typed.schema.identities import sequence_of, with_identities
 from quorate.sql.typed.schema.index_texts import index_statements
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sql.typed.schema.null_assumptions import outdated_keys, outdated_texts
 from quorate.sql.typed.schema.resolution import (
     column_in,
     require_comparable,
@@ -28,7 +29,7 @@ from quorate.sql.typed.schema.resolution import (
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.tables import rebuild, validate
 from quorate.sql.typed.schema.texts import columns_of, mentioned
-from quorate.sql.typed.schema.views import recompile_users, users_of
+from quorate.sql.typed.schema.views import follow_nullable_column, recompile_users, users_of
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
 from quorate.sqlcore import folded, messages, quoted
@@ -125,6 +126,21 @@ def change_type(editor: Editor, table: TableDefinition, column: ColumnDefinition
         require_comparable(editor.find(child.name), key, editor.find(key.parent))
         if key.is_valid:
             validate(editor, child.name, key)
+
+
+def drop_not_null(editor: Editor, table: TableDefinition, column: ColumnDefinition) -> None:
+    """Run DROP NOT NULL. For a column that has lost it earlier, correct the texts and the values that relied on it."""
+    nullable = with_column(table, replace(column, is_nullable=True))
+    entries = editor.catalog.by_name
+    has_outdated_key = any(
+        outdated_keys(nullable, index, entries[folded(index.name)].sql) for index in table.all_indexes
+    )
+    if has_outdated_key or outdated_texts(nullable):
+        with in_zone(""):  # a write gives a check the zone of its own session
+            convert(editor, nullable, {column.name: quoted(column.name)}, is_copied=column.is_nullable)
+    table = editor.find(table.name)
+    editor.rewrite_table(with_column(table, replace(column_in(table, column.name), is_nullable=True)))
+    follow_nullable_column(editor, table.name, column.name)
 
 
 def with_typed_expressions(table: TableDefinition, columns: set[str]) -> TableDefinition:

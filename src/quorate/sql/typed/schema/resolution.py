@@ -15,6 +15,7 @@ from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, 
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.later_forms import TYPES_OF_FORMAT_3
+from quorate.sql.typed.schema.local_defaults import converts_time, reads_local_time
 from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, missing_type, unsupported
@@ -92,7 +93,9 @@ def with_compiled_values(editor: Editor, table: TableDefinition, column: ColumnD
             column.default, Relation("", {}, enum_types={column.enum: column.labels}), target=typed_column(column)
         ).sql
         editor.refuse_stored_functions(f"({default})")  # SQLite would compute its own function of that name
-        default = _constant(editor, _without_query(default)) or f"({default})"
+        constant = _constant(editor, _without_query(default))
+        needs_both_zones = constant and editor.has_library and converts_time(column) and reads_local_time(column)
+        default = constant if constant and not needs_both_zones else f"({default})"
         row = f"(SELECT {default} AS {quoted(column.name)})"
         if column.enum and editor.query(f"SELECT 1 FROM {row} WHERE NOT ({type_check(column)})"):
             raise sql_error("22P02", f"invalid input value for enum {column.enum}: {column.default}")

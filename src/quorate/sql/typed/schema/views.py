@@ -3,8 +3,8 @@
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import chain, combinations, islice, zip_longest
-from typing import Final
+from itertools import chain, combinations, islice, pairwise, zip_longest
+from typing import Final, TypeVar
 
 import apsw
 from msgspec.structs import replace
@@ -42,7 +42,13 @@ from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredC
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.scopes import Unit
-from quorate.sql.typed.stored_views import EarlierTables, refuse_captured_names, zone_of_literals
+from quorate.sql.typed.stored_views import (
+    EarlierTables,
+    is_outdated,
+    needs_primary_key,
+    refuse_captured_names,
+    zone_of_literals,
+)
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
 from quorate.sql.typed.terms import compile_term
@@ -50,7 +56,13 @@ from quorate.sql.typed.volatility import nodes_of_source
 from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
 from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
+T = TypeVar("T")
+
 _ATTEMPT_COUNT_MAX: Final = 64
+# Apart from whole rows, a source without these words has the same text for columns with and without NOT NULL.
+_NULL_SENSITIVE_WORDS: Final = frozenset(
+    ("order", "distinct", "greatest", "least", "any", "some", "all", "lag", "lead")
+)
 
 
 def _compiled(editor: Editor, text: str, rows: Mapping[str, Relation] | None = None) -> Compiled:
@@ -74,7 +86,7 @@ def running_text(editor: Editor, query: str) -> str:
         return _learning(schema, editor, lambda: compile_tree(Parser(query).statement(), schema, (), ())).text
 
 
-def _learning(schema: TypedSchema, editor: Editor, compile_once: Callable[[], Compiled]) -> Compiled:
+def _learning(schema: TypedSchema, editor: Editor, compile_once: Callable[[], T]) -> T:
     while True:
         try:
             return compile_once()
@@ -116,11 +128,15 @@ def _shown(name: str, column: TypedColumn) -> ColumnDefinition:
 
 def _view_text(editor: Editor, view: TableDefinition) -> str:
     text, columns = compiled_query(editor, view.query, tuple(one.name for one in view.columns), is_view=True)
+    return _with_head(replace(view, columns=columns), text)
+
+
+def _with_head(view: TableDefinition, text: str) -> str:
     if has_nested_using(view.query):
         text = f"{NESTED_JOINS} {text}"
     if needs_current_parse(view.query):
         text = f"{CURRENT_PARSE} {text}"
-    return f"{noted(view.name, replace(view, columns=columns))} {listed(one.name for one in columns)} AS {text}"
+    return f"{noted(view.name, view)} {listed(one.name for one in view.columns)} AS {text}"
 
 
 def check_new_query(editor: Editor, query: str) -> None:
@@ -288,6 +304,24 @@ def drop_users(editor: Editor, table: str, column: str = "", *, cascades: bool) 
         _drop_from_column_lists(editor, table, column)
 
 
+def _view_has(editor: Editor, entry: SchemaEntry, test: Callable[[Relation, Unit], bool]) -> bool:
+    """Return the result of a test for a typed view, and False for any other entry."""
+    view = editor.catalog.relation(folded(entry.name)) if entry.kind == "view" else None
+    if view is None or not view.query:
+        return False
+    schema = TypedSchema(b"", 0, editor.catalog)
+    return _learning(schema, editor, lambda: test(view, Unit(schema, compile_term, compile_query)))
+
+
+def drop_key_users(editor: Editor, table: str, key: str, *, cascades: bool) -> None:
+    """Drop the views that need the primary key of a table. Without it, they would show any one row of a group."""
+    for entry in users_of(editor, table):
+        if _view_has(editor, entry, lambda view, unit: needs_primary_key(view, table, unit)):
+            if not cascades:
+                raise refuse_dependent(f'"{key}"', _described(entry))
+            _drop_view(editor, entry.name, cascades=True)
+
+
 def _drop_from_column_lists(editor: Editor, table: str, column: str) -> None:
     place = [folded(one.name) for one in editor.find(table).columns].index(folded(column))
     for entry in editor.catalog.mentioning(table, "view"):
@@ -338,6 +372,34 @@ def _compiler_of(entry: SchemaEntry) -> Callable[[Editor, TableDefinition], str]
 def recompile_users(editor: Editor, table: str, column: str = "") -> None:
     """Compile the typed views and triggers again that use a changed column."""
     recompile(editor, users_of(editor, table, column))
+
+
+def follow_nullable_column(editor: Editor, table: str, column: str) -> None:
+    """Compile the views and triggers again whose texts may rely on the NOT NULL that a column has lost."""
+    for entry in users_of(editor, table, column):
+        if entry.kind == "trigger":
+            words = Tokens(read_view(entry.sql).query, TYPED_SOURCE).words
+            has_whole_row = "pg_record" in entry.sql or (".", "*") in pairwise(words)
+            if has_whole_row or not _NULL_SENSITIVE_WORDS.isdisjoint(words):
+                recompile(editor, [entry])
+        elif _view_has(editor, entry, is_outdated):
+            try:
+                recompile(editor, [entry])
+            except sqlite3.NotSupportedError:  # its * or one of its names may now find a later column
+                _recompile_as_created(editor, entry)
+
+
+def _recompile_as_created(editor: Editor, entry: SchemaEntry) -> None:
+    view = read_view(entry.sql)
+    if is_misread(view.query, entry.sql):  # queries use its source anyway
+        return
+    schema = TypedSchema(b"", 0, editor.catalog)
+    with with_literals_in(zone_of_literals(entry.sql)), with_own_functions(foreign_calls(entry.sql)):
+        compiled = _learning(schema, editor, lambda: compile_statement(view.query, EarlierTables(schema, entry.sql)))
+    if len(compiled.columns) != len(view.columns):
+        raise unsupported(f"this change of a column that {_described(entry)} uses", "its * has other columns now")
+    editor.lock(entry.table)
+    editor.rewrite(entry.name, editor.storable(f"CREATE VIEW {_with_head(view, compiled.text)}"))
 
 
 def refuse_materialized_users(editor: Editor, table: str, column: str = "") -> None:
@@ -395,6 +457,8 @@ def recompile(editor: Editor, entries: list[SchemaEntry]) -> None:
         has_star = _listed_stars(old.query) if entry.kind == "view" else "*" in Tokens(old.query, TYPED_SOURCE).words
         if has_star and {*_read_names(text)} != {*_read_names(entry.sql)}:
             raise unsupported(f"this change of a column that {_described(entry)} uses", "its * has other columns now")
+        if entry.kind == "view":
+            text = _with_comments(text, old)
         if text != entry.sql:
             editor.lock(entry.table)
             editor.rewrite(entry.name, text, kind=entry.kind)

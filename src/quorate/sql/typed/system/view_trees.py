@@ -61,7 +61,7 @@ class ViewTree(NamedTuple):
     def key_term(self, key: nodes.Term, outputs: Sequence[Output]) -> nodes.Term:
         """Return what a key of GROUP BY or ORDER BY stands for. It may be the position or the name of a column."""
         match key:
-            case nodes.Constant(int(position)) if outputs and not isinstance(position, bool):
+            case nodes.Constant(int(position), has_plus=False) if outputs and not isinstance(position, bool):
                 return outputs[position - 1].term
             case nodes.Reference("", name) if not self.unit.facts.is_compiled(key):
                 return next((one.term for one in outputs if folded(one.value.name) == folded(name)), key)
