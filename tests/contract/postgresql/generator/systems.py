@@ -120,6 +120,8 @@ class Quorate:
             contextlib.closing(quorate.sql.open(db, "app", **options)) as main,
             contextlib.closing(quorate.sql.open(db, "app", **options)) as other,
         ):
+            if hasattr(main, "_become_strict"):  # release 0.3.0 has no strict sessions
+                main._become_strict()
             main.execute("CREATE EXTENSION pg_trgm")
             main.execute("CREATE EXTENSION unaccent")
             yield main, other
