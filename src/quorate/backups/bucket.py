@@ -133,7 +133,7 @@ class Bucket:
             self._request(lambda: self._store.delete(name))
 
 
-def _profile() -> dict[str, str]:
+def _profile() -> dict[str, Any]:
     """Return the keys and the region of AWS_PROFILE, where no variable gives them. The client reads no such files."""
     name = os.environ.get("AWS_PROFILE")
     if not name or "AWS_ACCESS_KEY_ID" in os.environ:

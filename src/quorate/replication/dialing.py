@@ -12,8 +12,8 @@ from quorate.kernel import SECOND, Duration, Instant, seconds
 
 STEP_TIMEOUT_MAX: Final = seconds(8)
 LONGEST_TIMEOUTS_S: Final = dict.fromkeys(Step, STEP_TIMEOUT_MAX / SECOND) | {Step.CONNECTION: 4.0}
-"""An address that does not answer at all usually has a dead machine. TCP repeats its request at growing intervals, so a
-new attempt finds that machine sooner when it returns."""
+_USUAL_CONNECTION_TIMEOUT_S: Final = 2.0
+_ATTEMPTS_PER_LONG_CONNECTION: Final = 8
 _REPORT_AFTER: Final = seconds(5)
 """Shorter failures are ordinary while a peer starts."""
 
@@ -23,6 +23,10 @@ class Dialing:
 
     Each step begins with a short timeout, so that a link returns soon after a partition. The timeout of a step doubles
     whenever it expires. So a slow link gets the time that it needs after a few attempts.
+
+    But an address that does not answer at all usually has a dead machine. TCP repeats its request after one second and
+    then only after two more, so a new attempt finds that machine sooner when it returns. The TCP connection therefore
+    gets more than two seconds only in every eighth attempt.
     """
 
     def __init__(self, env: Env, address: Address, first_timeout: Duration) -> None:
@@ -33,6 +37,7 @@ class Dialing:
         self._first_timeouts_s = dict.fromkeys(Step, first_timeout / SECOND)
         self._timeouts_s = dict(self._first_timeouts_s)
         self._report_at: Instant | None = None
+        self._unanswered_count = 0
 
     @property
     def is_worth_reporting(self) -> bool:
@@ -51,6 +56,7 @@ class Dialing:
             self._note_failure(attempt, cause)
             raise
         self.failure, self._report_at, self._timeouts_s = "", None, dict(self._first_timeouts_s)
+        self._unanswered_count = 0
 
     def _note_failure(self, attempt: ConnectionAttempt, cause: OSError) -> None:
         self.failure, now = attempt.describe(cause), self._env.clock.now()
@@ -59,4 +65,12 @@ class Dialing:
         elif self._report_at is None:
             self._report_at = Instant(now + _REPORT_AFTER)
         if isinstance(cause, TimeoutError):
-            self._timeouts_s[attempt.step] = min(2 * self._timeouts_s[attempt.step], LONGEST_TIMEOUTS_S[attempt.step])
+            self._timeouts_s[attempt.step] = self._next_timeout_s(attempt.step)
+
+    def _next_timeout_s(self, step: Step) -> float:
+        if step is not Step.CONNECTION:
+            return min(2 * self._timeouts_s[step], LONGEST_TIMEOUTS_S[step])
+        self._unanswered_count += 1
+        if self._unanswered_count % _ATTEMPTS_PER_LONG_CONNECTION == 0:
+            return LONGEST_TIMEOUTS_S[step]
+        return _USUAL_CONNECTION_TIMEOUT_S

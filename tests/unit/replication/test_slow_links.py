@@ -57,8 +57,10 @@ def test_nodes_connect_and_stay_connected_over_a_slow_link(tls, has_tls, round_t
         assert nodes[0][0][0].obstacle_to(2) == ""
 
 
-@pytest.mark.parametrize("partition_s", range(20, 26))
-def test_a_link_returns_soon_after_a_long_partition(partition_s):
+@pytest.mark.parametrize(
+    ("partition_s", "return_s"), [*((n, 1.6) for n in range(4, 16)), *((n, 2.1) for n in range(16, 26))]
+)
+def test_a_link_returns_soon_after_a_partition(partition_s, return_s):
     with World(1) as world:
         (first, _), _ = (start_links(world.host(name)) for name in ("n1", "n2"))
         world.run_for(seconds(1))
@@ -67,7 +69,7 @@ def test_a_link_returns_soon_after_a_long_partition(partition_s):
         assert "the TCP connection timed out" in first[0].obstacle_to(2)
 
         world.links.cut.clear()
-        world.run_for(seconds(2.1))
+        world.run_for(seconds(return_s))
         assert first[0].is_up(NodeId(2))
 
 

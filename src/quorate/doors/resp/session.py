@@ -67,9 +67,9 @@ class Session:
         # Slow work for the current request / the last request that was written to the trail.
         self.task: asyncio.Task[Any] | None = None
         self.recorded: Request | None = None
-        # CLIENT REPLY: no replies are sent / none for the next request / none for the current request.
         # Whether the PostgreSQL port of this node has made it. That port counts its sessions against `maxconnections`.
         self.is_of_port = False
+        # CLIENT REPLY: no replies are sent / none for the next request / none for the current request.
         self.is_muted = False
         self.skips_next = False
         self.is_skipping = False
