@@ -5,7 +5,6 @@ import re
 from pathlib import Path
 from typing import Any
 
-import click
 import pytest
 import typer.main
 from typer.testing import CliRunner
@@ -41,7 +40,7 @@ def test_every_command_and_option_has_help(path: tuple[str, ...]) -> None:
         inspect.cleandoc(command.help).splitlines()[0].split("(")[0].rstrip().endswith((".", "…", "s", "e", "d", "t"))
     )
     for parameter in command.params:
-        if isinstance(parameter, click.Option) and parameter.name != "help":
+        if parameter.param_type_name == "option" and parameter.name != "help" and not parameter.hidden:
             assert parameter.help, f"{path}: {parameter.name} has no help"
 
 
