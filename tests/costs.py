@@ -15,8 +15,8 @@ def processor_s(work):
     return time.thread_time() - began_s
 
 
-def require_within(factor, work, reference, what):
-    """Require that some work costs at most a multiple of a reference.
+def assert_within(factor, work, reference, what):
+    """Assert that some work costs at most a multiple of a reference.
 
     A first import, a garbage collection or a busy neighbour can slow a run, so the fastest of three counts.
     """
@@ -27,8 +27,8 @@ def require_within(factor, work, reference, what):
     raise AssertionError(f"{what} took {spent_s / reference_s:.0f} times as long; the limit is {factor:.0f}")
 
 
-def require_linear(read, input_of, size):
-    """Require that an input of some size costs not much more for each byte than one of an eighth of that size."""
+def assert_linear(read, input_of, size):
+    """Assert that an input of some size costs not much more for each byte than one of an eighth of that size."""
     small, large = input_of(size // SIZE_FACTOR), input_of(size)
     what = f"{SIZE_FACTOR} times as much of the input {small[:200]!r}"
-    require_within(GROWTH_MAX, lambda: read(large), lambda: read(small), what)
+    assert_within(GROWTH_MAX, lambda: read(large), lambda: read(small), what)

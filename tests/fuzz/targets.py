@@ -45,7 +45,7 @@ from quorate.storage import MemoryDisk, blocks, chunks, inspect
 from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
 from quorate.store.state.checkpoint_format import Meta, encode_meta
 from quorate.transfer.importer import open_file
-from tests.costs import require_linear, require_within
+from tests.costs import assert_linear, assert_within
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 
 m = etcd.messages
@@ -65,7 +65,7 @@ class Target(NamedTuple):
 def check(target, data):
     """Run a target, and require that an input costs not much more than the valid ones do for the same length."""
     factor = COST_FACTOR_MAX * max(1, len(data) / sum(map(len, target.seeds)))
-    require_within(factor, lambda: target.run(data), lambda: list(map(target.run, target.seeds)), repr(data[:200]))
+    assert_within(factor, lambda: target.run(data), lambda: list(map(target.run, target.seeds)), repr(data[:200]))
 
 
 def check_stretched(target, data):
@@ -73,7 +73,7 @@ def check_stretched(target, data):
     number = zlib.adler32(data)
     start = (number >> 16) % (len(data) + 1)
     part = data[start : start + 1 + number % 13] or b" "
-    require_linear(target.run, lambda size: data[:start] + part * (size // len(part)) + data[start:], STRETCHED_BYTES)
+    assert_linear(target.run, lambda size: data[:start] + part * (size // len(part)) + data[start:], STRETCHED_BYTES)
 
 
 def pieces(data):

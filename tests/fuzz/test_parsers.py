@@ -10,7 +10,7 @@ import apsw
 import pytest
 
 from quorate.sql.text import split_statements
-from tests.costs import require_linear
+from tests.costs import assert_linear
 from tests.fuzz.targets import EDN, MODULES, SNAPSHOT, TARGETS, Target, check, check_stretched
 
 POST = b"POST /v3/kv/put HTTP/1.1\r\nHost: a\r\n"
@@ -82,7 +82,7 @@ def test_what_once_failed_is_harmless(case):
 @pytest.mark.parametrize("case", REPETITIONS)
 def test_a_long_repetition_takes_linear_time(case):
     name, start, part, count, end = REPETITIONS[case]
-    require_linear(TARGETS[name].run, lambda size: start + part * size + end, count)
+    assert_linear(TARGETS[name].run, lambda size: start + part * size + end, count)
 
 
 def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
@@ -94,12 +94,12 @@ def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
             if character == ";" and apsw.complete(expected[-1]):
                 expected.append("")
         assert list(split_statements(text.splitlines(keepends=True))) == [one for one in expected if one.strip()]
-    require_linear(lambda text: list(split_statements([text])), lambda size: f"SELECT '{'&lt;' * size}';", 40_000)
+    assert_linear(lambda text: list(split_statements([text])), lambda size: f"SELECT '{'&lt;' * size}';", 40_000)
 
 
 def test_the_comparisons_find_a_quadratic_parser_and_one_that_trusts_a_number():
     with pytest.raises(AssertionError, match="8 times as much of the input"):
-        require_linear(lambda data: [sum(data[start:]) for start in range(len(data))], bytes, 3_000)
+        assert_linear(lambda data: [sum(data[start:]) for start in range(len(data))], bytes, 3_000)
     with pytest.raises(AssertionError, match="times as long"):
         check(Target(lambda data: sum(range(int(data))), [b"1000"], []), b"5000000")
 

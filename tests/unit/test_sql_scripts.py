@@ -11,7 +11,7 @@ import quorate.sync
 from quorate.sql.typed.float_literals import FloatLiteral
 from quorate.sql.typed.syntax import Reader
 from quorate.sqlcore import POSTGRESQL, SQLITE, split_script
-from tests.costs import require_linear
+from tests.costs import assert_linear
 
 FAILING = "INSERT INTO t VALUES ('b'); INSERT INTO t VALUES ('b')"
 
@@ -101,7 +101,7 @@ def test_a_statement_of_many_lines_is_read_once(rules):
         assert len(list(split_script(lines, rules))) == 1
 
     for start, line in [("'", ";\n"), ("", "/*;\n"), ("CREATE TRIGGER t BEGIN ", "a;\n"), ("''", "--;\n")]:
-        require_linear(read, lambda count, start=start, line=line: [start, *[line] * count], 20_000)
+        assert_linear(read, lambda count, start=start, line=line: [start, *[line] * count], 20_000)
 
 
 def test_a_float_literal_stays_a_float_only_in_columns_of_floats_or_without_a_type(sql):

@@ -28,6 +28,7 @@ from tests.releases.trees import ROOT
 FRAMEWORKS = ("django", "alchemy")
 SHOPS = [(framework, phase) for phase in PHASES for framework in FRAMEWORKS]
 POSTGRESQL_OFFSET = 50
+UNPRIVILEGED_ID = 65534  # PostgreSQL does not run as root
 FAR = datetime(2100, 1, 1, tzinfo=UTC)
 JOBS = ["finished", "unacknowledged", "its follower", "offered", "new", "later"]
 RUNS = ["waiting", "unacknowledged", "offered", "signalled", "new"]
@@ -271,10 +272,10 @@ def postgresql_tool(name: str, *words: object, **options: Any) -> str:
 @contextlib.contextmanager
 def postgresql(port: int) -> Iterator[str]:
     """Run PostgreSQL with an empty database for each shop, and yield its URL."""
-    owner = {"user": "nobody"} if os.geteuid() == 0 else {}
+    owner = {"user": UNPRIVILEGED_ID} if os.geteuid() == 0 else {}
     with tempfile.TemporaryDirectory() as data:
         if owner:
-            shutil.chown(data, "nobody")
+            shutil.chown(data, UNPRIVILEGED_ID)
         locale = ("--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US")
         postgresql_tool("initdb", "-D", data, "-U", "site", "-A", "trust", "--no-sync", *locale, **owner)
         options = f"-p {port + POSTGRESQL_OFFSET} -h 127.0.0.1 -k '' -F"
