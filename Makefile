@@ -3,25 +3,27 @@ PYTHON ?= python3
 BIN := .venv/bin
 STAMP := .venv/.ready
 DEMO_STAMP := .venv/.demo-ready
+TEST_STAMP := .venv/.test-ready
 # Tests start hundreds of processes; without cached bytecode each would compile the package again.
 unexport PYTHONDONTWRITEBYTECODE
-# pip would compile these too, and on one core. Like pip, the set-up ignores files that do not compile.
-NEVER_IMPORTED := site-packages/.*(/tests/|ray/(rllib|data|serve|train|tune|llm)/)|site-packages/mypyc?/
+# pip would compile every file, on one core. Python compiles those that are used when it first imports them.
+PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
+INSTALL_QUORATE := $(PIP_INSTALL) --no-deps --no-build-isolation -e .
 
-.PHONY: demo test test-all test-rest acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup audit release
+.PHONY: demo test test-all test-ci test-rest acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup test-setup docs-setup audit release
 
 setup: $(STAMP)
+test-setup: $(TEST_STAMP)
 
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "quorate needs python3 >= 3.11"; exit 1; }
 	@$(PYTHON) -m venv .venv
 
 $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
-	@echo "Installing the locked dependencies (once, about a minute) ..."
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r requirements.lock
-	@$(BIN)/python -m compileall -qq -j0 -x '$(NEVER_IMPORTED)' .venv/lib/python3* || true
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
-	@touch $(STAMP) $(DEMO_STAMP)
+	@echo "Installing the locked dependencies (once, about two minutes) ..."
+	@$(PIP_INSTALL) --require-hashes -r requirements.lock
+	@$(INSTALL_QUORATE)
+	@touch $(STAMP) $(TEST_STAMP) $(DEMO_STAMP)
 
 # The core, the extra `demo`, the build backend, and all that they require. A test keeps the list exact.
 DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim django django-stubs-ext django-tasks editables \
@@ -30,26 +32,45 @@ DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim djang
   sortedcontainers sqlparse tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
   xxhash
 
+# The same for the group `test` of pyproject.toml, without those above.
+TEST_PACKAGES := anyio asyncpg attrs certifi cffi cryptography djangorestframework dnspython execnet fastapi h2 \
+  hpack httpcore httpx hyperframe hypothesis idna iniconfig numpy openfeature-sdk opentelemetry-api psycopg2-binary \
+  pycparser pynacl pytest pytest-django pytest-xdist pyyaml redis sqlalchemy starlette
+
+# install_locked NAMES: installs Quorate, and only these packages of the lock file.
+define install_locked
+@awk -F== '/^[a-z]/ { wanted = index(" $(1) ", " " $$1 " ") } wanted' requirements.lock > $@.lock
+@$(PIP_INSTALL) --require-hashes -r $@.lock
+@$(INSTALL_QUORATE)
+endef
+
 $(DEMO_STAMP): requirements.lock pyproject.toml | $(BIN)/python
 	@echo "Installing the locked dependencies of the demo (once) ..."
-	@awk -F== '/^[a-z]/ { wanted = index(" $(DEMO_PACKAGES) ", " " $$1 " ") } wanted' requirements.lock > .venv/demo.lock
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r .venv/demo.lock
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	$(call install_locked,$(DEMO_PACKAGES))
 	@touch $(DEMO_STAMP)
+
+$(TEST_STAMP): requirements.lock pyproject.toml | $(BIN)/python
+	@echo "Installing the locked dependencies of the tests (once) ..."
+	$(call install_locked,$(DEMO_PACKAGES) $(TEST_PACKAGES))
+	@touch $(TEST_STAMP) $(DEMO_STAMP)
 
 # With the planted bug: make demo BUG=1
 demo: $(DEMO_STAMP)
 	@$(BIN)/quorate demo $(if $(filter-out 0,$(BUG)),--bug)
 
-PYTEST := $(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real
+PYTEST := $(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real $(PYTEST_OPTIONS)
 
-# Every package, and one real cluster under faults. tests/tiers.py selects the tests.
-test: $(STAMP)
-	@$(PYTEST) -m "not extended"
+# Races, tickets, a real cluster under faults, and the fast tests of the packages. tests/tiers.py selects them.
+test: $(TEST_STAMP)
+	@$(PYTEST) --tier test
+
+# The tests that `.ci/run` adds.
+test-ci: $(STAMP)
+	@$(PYTEST) --tier ci
 
 # What `make test` leaves out.
 test-rest: $(STAMP)
-	@$(PYTEST) -m extended
+	@$(PYTEST) --tier rest
 
 test-all: $(STAMP)
 	@$(PYTEST)
@@ -99,6 +120,8 @@ $(SITE)/.ready: tools/site/requirements.lock tools/site/package-lock.json | $(BI
 	@cp tools/site/package.json tools/site/package-lock.json $(SITE)
 	@npm ci --prefix $(SITE) --loglevel error --ignore-scripts --no-audit --no-fund
 	@touch $@
+
+docs-setup: $(SITE)/.ready
 
 docs: $(STAMP) $(SITE)/.ready
 	@rm -rf out/docs docs/reference/api

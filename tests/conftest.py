@@ -17,7 +17,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests import forks, searches
 
-pytest_plugins = ["tests.heap", "tests.patches", "tests.tiers", "tests.timing"]
+pytest_plugins = ["tests.heap", "tests.patches", "tests.resume", "tests.tiers", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
@@ -120,5 +120,5 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if needs:
         names = ", ".join(sorted(set(needs)))
         terminalreporter.write_line(
-            f"{len(needs)} tests were left out because they need {names}. On Debian, as root, .ci/run runs all tests."
+            f"{len(needs)} tests were left out because they need {names}. On Debian, as root, .ci/full runs all tests."
         )

@@ -1,36 +1,112 @@
-"""A pytest plugin that divides the suite between `make test` and `make test-rest`.
+"""A pytest plugin that selects the tests of `make test`, `make test-ci` and `make test-rest`, with `--tier`.
 
-`make test` has all tests that are not `slow`, and the slow ones below. They reach the packages that need a simulated or
-a real cluster. Every other slow test gets the mark `extended`, so a new one does not make `make test` longer.
+A tier lists the beginnings of test ids. Files outside it are not even imported, so `make test` needs neither their
+packages nor the time to collect them. A new `slow` test makes a tier longer only in the places that it has as a whole.
 """
 
-import pytest
+from typing import NamedTuple
 
-# The beginnings of test ids.
-SLOW_TESTS_OF_MAKE_TEST = (
-    "tests/tidy/",
-    "tests/unit/",
-    "tests/paper/",
-    "tests/contract/test_trial_quorate.py",  # a real cluster under faults, with a checked history
-    "tests/broken/test_museum.py::test_one_exhibit_",
-    "tests/contract/finder/test_find_races.py::test_a_race_and_a_crash_",
-    "tests/contract/port/test_messages.py",
-    "tests/contract/postgresql/test_moving.py::test_a_database_returns_whole_",
-    "tests/contract/races/test_drivers.py::test_a_crash_rolls_back_",
-    "tests/contract/test_demo.py",
-    "tests/contract/test_django.py",
-    "tests/contract/test_django_admin.py",
-    "tests/contract/test_import_export.py",
-    "tests/contract/test_own_backups.py",
-    "tests/contract/test_trial_comparisons.py::test_only_fencing_",
-    "tests/contract/test_worker_command.py",
-    "tests/releases/test_first_log.py",
-    "tests/sim/test_audit.py",
+
+class Tier(NamedTuple):
+    # All tests of these places.
+    whole: tuple[str, ...]
+    # The tests of these places that are not `slow`, except for those in `left_out`.
+    fast: tuple[str, ...] = ()
+    left_out: tuple[str, ...] = ()
+
+    def has(self, item):
+        if item.nodeid.startswith(self.whole):
+            return True
+        is_fast = item.get_closest_marker("slow") is None
+        return is_fast and item.nodeid.startswith(self.fast) and not item.nodeid.startswith(self.left_out)
+
+    def may_have(self, path):
+        """Return whether a file or folder, given as in a test id, can have tests of this tier."""
+        if any(place.startswith(path) for place in self.whole + self.fast) or path.startswith(self.whole):
+            return True
+        return path.startswith(self.fast) and not path.startswith(self.left_out)
+
+
+# About six minutes on two cores. What users adopt first runs on real servers.
+TEST = Tier(
+    whole=(
+        # Races.
+        "tests/contract/finder/test_find_races.py::test_a_race_and_a_crash_",
+        "tests/contract/races/test_drivers.py::test_a_crash_rolls_back_",
+        # Tasks that commit with the rows of PostgreSQL, their workers, and the cache.
+        "tests/contract/tickets/test_alchemy_sessions.py",
+        "tests/contract/tickets/test_alchemy_tickets.py",
+        "tests/contract/tickets/test_django_tickets.py::test_the_checks_with_workers_pass_",
+        "tests/contract/tickets/faults/test_ticket_faults.py::test_a_producer_and_a_worker_die_",
+        "tests/contract/test_django.py::test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone[quorate.django.postgresql]",
+        "tests/contract/test_worker_command.py::test_a_dead_process_is_replaced_",
+        # A real cluster under faults, with a checked history; its backups; and the simulator.
+        "tests/contract/test_trial_quorate.py::test_acknowledged_writes_survive_",
+        "tests/contract/test_own_backups.py::test_a_delete_is_found_",
+        "tests/broken/test_museum.py::test_one_exhibit_",
+        # The embedded tables.
+        "tests/unit/test_sql_databases.py",
+    ),
+    fast=(
+        "tests/attacks/",
+        "tests/checkers/",
+        "tests/contract/env/",
+        "tests/contract/test_client_imports.py",
+        "tests/contract/test_resp_clients.py",
+        "tests/fuzz/",
+        "tests/golden/",
+        "tests/paper/",
+        "tests/property/",
+        "tests/regressions/",
+        "tests/sim/prove/",
+        "tests/sim/services/",
+        "tests/unit/",
+    ),
+    left_out=(
+        "tests/unit/benchmarks/",
+        "tests/unit/test_map_reduce.py",
+        "tests/unit/test_range_processes.py",
+        "tests/unit/test_sql",
+    ),
 )
+# What `.ci/run` adds: the rules of the source and the manual, tickets, races, and the last release.
+CI = Tier(
+    whole=(
+        "tests/tidy/",
+        "tests/unit/docs/",
+        "tests/contract/tickets/",
+        "tests/sim/services/test_tickets.py",
+        "tests/contract/finder/",
+        "tests/contract/races/",
+        "tests/sim/prove/",
+        "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
+        "tests/releases/test_surface.py",
+        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",
+    ),
+    fast=("tests/releases/",),
+)
+_TIERS = {"test": TEST, "ci": CI}
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
-    for item in items:
-        if item.get_closest_marker("slow") and not item.nodeid.startswith(SLOW_TESTS_OF_MAKE_TEST):
-            item.add_marker(pytest.mark.extended)
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=[*_TIERS, "rest"], help="ci and rest leave out the tests of the tier test")
+
+
+def pytest_ignore_collect(collection_path, config):
+    tier = _TIERS.get(config.getoption("--tier"))
+    if tier is None or not collection_path.is_relative_to(config.rootpath):
+        return None
+    path = collection_path.relative_to(config.rootpath).as_posix()
+    return None if tier.may_have(f"{path}/" if collection_path.is_dir() else path) else True
+
+
+def _is_in(name, item):
+    if name == "test":
+        return TEST.has(item)
+    return not TEST.has(item) and (name == "rest" or CI.has(item))
+
+
+def pytest_collection_modifyitems(config, items):
+    if name := config.getoption("--tier"):
+        config.hook.pytest_deselected(items=[item for item in items if not _is_in(name, item)])
+        items[:] = [item for item in items if _is_in(name, item)]

@@ -1,6 +1,6 @@
 """Trials of ZooKeeper, PostgreSQL, Redis with Sentinel and NATS: the verdicts agree with their documentation.
 
-Where a server is not installed its tests are left out: `.ci/run` installs all of them.
+Where a server is not installed its tests are left out: `.ci/full` installs all of them.
 """
 
 import io

@@ -1,4 +1,4 @@
-"""The parts of the standard library that have changed since Python 3.11. `.ci/run` runs these on the newest one."""
+"""The parts of the standard library that have changed since Python 3.11. `.ci/full` runs these on the newest one."""
 
 import asyncio
 import http.client

@@ -1,0 +1,43 @@
+"""`make test` and `.ci/run` do not lose a test because it has moved, and `make test` installs just what it needs."""
+
+import re
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests import tiers
+from tests.unit.lab.test_demo import required_by
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.parametrize("place", [place for tier in (tiers.TEST, tiers.CI) for places in tier for place in places])
+def test_each_place_of_a_tier_exists(place):
+    path, _, test = place.partition("::")
+    if test:
+        before, definition, _ = (ROOT / path).read_text("utf-8").partition(f"def {test.partition('[')[0]}")
+        assert definition
+        assert "@pytest.mark.soak" not in before.rpartition("\n\n\n")[2], "only `make soak` would run it"
+    else:
+        assert (ROOT / path).exists() or list(ROOT.glob(f"{path}*"))
+
+
+def test_a_tier_imports_only_the_files_that_can_have_its_tests():
+    tier = tiers.Tier(whole=("tests/a/b.py::test_c", "tests/d/sql_1.py"), fast=("tests/d/",), left_out=("tests/d/sql",))
+    paths = "tests/ tests/a/ tests/a/b.py tests/a/c.py tests/b/ tests/d/ tests/d/e.py tests/d/sql_1.py tests/d/sql_2.py"
+
+    ignored = [path for path in paths.split() if not tier.may_have(path)]
+
+    assert ignored == ["tests/a/c.py", "tests/b/", "tests/d/sql_2.py"]
+
+
+def test_make_test_installs_the_group_test_and_what_the_demo_needs():
+    def listed(name):
+        return set(re.search(rf"{name} :=(.*)", (ROOT / "Makefile").read_text().replace("\\\n", ""))[1].split())
+
+    group = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]["test"]
+
+    needed = required_by(group) - listed("DEMO_PACKAGES")
+    assert listed("TEST_PACKAGES") == needed if sys.version_info < (3, 12) else listed("TEST_PACKAGES") >= needed
