@@ -101,3 +101,9 @@ def test_a_float_may_be_infinite_as_the_shell_and_postgresql_print_it(load, tmp_
         plain.execute("CREATE TABLE bounds (wide real)")
         import_csv(plain, tmp_path / "bounds.csv", "bounds")
         assert plain.execute("SELECT * FROM bounds").fetchall() == [(-infinity,)]
+
+
+def test_the_cell_that_keeps_a_column_of_numbers_as_text_is_named(load):
+    notes = []
+    load("item,price\ntea,4.50\n7,12.00\nbun,n/a\n", "offers", report=notes.append)
+    assert notes[:-1] == ["note: 'price' stays text, because 'n/a' in line 4 is not a number"]

@@ -3,6 +3,7 @@
 import ast
 import re
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime
@@ -36,6 +37,7 @@ _NUMBERS: Final = ("int8", "numeric")
 _EXACT_TYPES: Final = ("text", "boolean", "bytea", "bigint", "numeric", "float8")
 # Postal codes, telephone numbers, IP addresses, and what has more digits than a float.
 _IS_CODE: Final = re.compile(r"\A(?:0\d|\+)[\d ]*$|\A\d{1,3}(?:\.[12]\d\d){3}$|\A(?=[^:]*$)(?:\D*\d){16}").match
+_IS_NUMBER: Final = re.compile(r"-?\d+(?:[.,]\d+)?").fullmatch
 # Bytes as the formats `csv` and `spreadsheet` have them.
 _PYTHON_BYTES: Final = re.compile(r"""b(['"])(?:(?!\1)[ -\[\]-~]|\\[\\'tnr]|\\x[0-9a-f]{2})*+\1""")
 _SQL_BYTES: Final = re.compile(r"X'((?:[0-9A-F]{2})*+)'")
@@ -57,21 +59,29 @@ class _Content(NamedTuple):
 # -- files of other programs --------
 
 
-def _readings(sheet: Sheet, *, is_new: bool, is_typed: bool, **options: Any) -> list[list[Reading]]:
+def _readings(
+    sheet: Sheet, report: Callable[[str], object], *, is_new: bool, is_typed: bool, **options: Any
+) -> list[list[Reading]]:
     """Return the ways in which each column can be read, with the narrowest type first."""
     kinds = [list(_DECLARATIONS) if is_new else [one.type.name] for one in sheet.columns]
     candidates = [[Reading(kind, notations(kind, **options)) for kind in some] for some in kinds]
-    filled, codes, chosen = set(), set(), []
+    filled_counts, number_counts = Counter[int](), Counter[int]()
+    codes, chosen = set(), []
     for line, cells in sheet:
         for place, cell in enumerate(map(str.strip, cells)):
             if cell:
-                filled.add(place)
+                filled_counts[place] += 1
+                if is_new and _IS_NUMBER(cell):
+                    number_counts[place] += 1
                 if is_new and _IS_CODE(cell) and not is_exact_decimal(cell, has_decimals=is_typed):
                     codes.add(place)
                 for one in candidates[place]:
                     one.note(line, cell)
     for place, (column, some) in enumerate(zip(sheet.columns, candidates, strict=True)):
-        fitting = [one for one in some if not one.misfit and place in filled - codes] or some[-1:]
+        fitting = [one for one in some if not one.misfit and place in filled_counts.keys() - codes] or some[-1:]
+        is_mostly_numbers = 2 * number_counts[place] > filled_counts[place]
+        if is_mostly_numbers and (word := next(reading for reading in some if reading.kind == "numeric").misfit):
+            report(f"note: {column.name!r} stays text, because {word[1]!r:.80} in line {word[0]} is not a number")
         if misfit := fitting[0].misfit:
             raise line_error(
                 sheet.path,
@@ -129,7 +139,7 @@ def _sheet_content(
     sheet: Sheet, *, is_new: bool, is_typed: bool, decimal: str, dates: str, report: Callable[[str], object]
 ) -> _Content:
     orders = (dates,) if dates else ("dmy", "mdy")
-    candidates = _readings(sheet, is_new=is_new, is_typed=is_typed, points=decimal or ".,", orders=orders)
+    candidates = _readings(sheet, report, is_new=is_new, is_typed=is_typed, points=decimal or ".,", orders=orders)
     declarations = []
     if is_new:
         guessed: set[str] = set()
