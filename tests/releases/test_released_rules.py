@@ -43,10 +43,10 @@ CASES = [
 PROGRAM = f"""
 import quorate.sql, quorate.sync
 with quorate.sync.open(":memory:") as db:
-    for number, (texts, rows, _) in enumerate({CASES!r}):
+    for number, (texts, _, _) in enumerate({CASES!r}):
         sql = quorate.sql.open(db, f"app{{number}}", dialect="postgresql", autocommit=True)
         found = [sql.execute(text).fetchall() for text in [*{SCHEMA!r}.split(";"), *texts]][-1]
-        assert found == rows, (texts, found)
+        print(found)
         sql.close()
 """
 
@@ -73,7 +73,8 @@ def test_only_a_strict_session_refuses_a_statement_that_both_have_compiled(site,
 @pytest.mark.slow
 @pytest.mark.soak
 def test_these_are_the_rows_of_the_release():
-    run_python(source_tree(FOURTH), "-c", PROGRAM)
+    found = run_python(source_tree(FOURTH), "-c", PROGRAM).decode().splitlines()
+    assert found == [repr(rows) for _, rows, _ in CASES]
 
 
 @pytest.mark.slow
