@@ -9,7 +9,7 @@ import functools
 from typing import Any
 
 from django.db.models import BigIntegerField, ExpressionWrapper, PositiveBigIntegerField
-from django.db.models.lookups import IntegerFieldOverflow  # type: ignore[attr-defined]  # the stubs lack it
+from django.db.models.lookups import IntegerFieldOverflow
 from django.db.models.sql.compiler import SQLCompiler
 
 from quorate.sql import _typed
@@ -17,11 +17,13 @@ from quorate.sql import _typed
 
 class _OldIntegerLookups(SQLCompiler):
     def compile(self, node: Any) -> Any:
-        if isinstance(node, IntegerFieldOverflow) and isinstance(node.rhs, int):
+        if isinstance(node, IntegerFieldOverflow):
             node = self._widened(node)
         return super().compile(node)
 
     def _widened(self, lookup: Any) -> Any:
+        if not isinstance(lookup.rhs, int):
+            return lookup
         kind = lookup.lhs.output_field.get_internal_type()
         lowest, highest = self.connection.ops.integer_field_range(kind)
         if lowest <= lookup.rhs <= highest or not _has_old_columns(self.connection):
@@ -39,6 +41,6 @@ def _has_old_columns(wrapper: Any) -> bool:
 
 
 @functools.cache
-def with_old_integers(compiler: type[SQLCompiler]) -> type[SQLCompiler]:
+def with_old_integers(compiler: Any) -> type[SQLCompiler]:
     """Return a subclass of a compiler whose lookups find them."""
     return type(compiler.__name__, (_OldIntegerLookups, compiler), {})

@@ -26,7 +26,8 @@ class TypedOperations(internals.OperationHooks):
         """That for PostgreSQL inserts many rows as arrays, which would only be unpacked again."""
         if compiler_name == "SQLInsertCompiler":
             return SQLInsertCompiler
-        return with_old_integers(super().compiler(compiler_name))
+        stock: Any = super().compiler(compiler_name)
+        return with_old_integers(stock)
 
     # If the entry of DATABASES has a TIME_ZONE, tables of the old engine have times in it, without a zone.
 
