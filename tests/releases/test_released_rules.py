@@ -38,7 +38,6 @@ CASES = [
     (["WITH w AS (SELECT nextval('q') FROM bills) SELECT * FROM w, w AS v LIMIT 1"], [(1, 1)], "0A000"),
     (["SELECT max(nextval('q')) OVER (ORDER BY id) FROM bills"], [(1,), (2,), (3,)], "0A000"),
     (["SELECT 9 > ALL (SELECT nextval('q') FROM bills)"], [(True,)], "0A000"),
-    (["SELECT max(to_tsquery('simple', 'a'))"], [("'a'",)], "0A000"),
 ]
 PROGRAM = f"""
 import quorate.sql, quorate.sync

@@ -327,7 +327,7 @@ def _in_select_list(call: Value, name: str, scope: Scope) -> Value:
 
 
 def _require_collation(name: str, value: Value) -> None:
-    if value.type.element.name == "tsquery" and has_strict_rules():
+    if value.type.element.name == "tsquery":
         raise unsupported(f"{name}() of tsquery", "use ORDER BY and LIMIT")
     if value.is_bytewise_array:
         raise unsupported(f'{name}() of arrays with COLLATE "C"', 'use ORDER BY and LIMIT, or COLLATE "default"')
