@@ -21,7 +21,7 @@ from quorate.env import Address, Env, parse_address
 from quorate.kernel import NodeId, TimeSpan, parse_span, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.kernel.processes import hooks
-from quorate.runtime import following_context, real_env
+from quorate.runtime import real_env
 from quorate.services import Client
 from quorate.shutdown import closers
 
@@ -236,7 +236,11 @@ async def connect(
         raise UsageError(f"timeout must be positive, got {timeout}")
     if (certificate or key) and not all((certificate, key, authority)):
         raise UsageError("certificate, key and authority are needed together")
-    tls = following_context(certificate, key, authority) if authority else None
+    tls = None
+    if authority:
+        from quorate.runtime import following_context  # it loads four files that other clients do not need
+
+        tls = following_context(certificate, key, authority)
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)
     keeper = LeaseKeeper(functools.partial(renew_remotely, executor, client_env))
     async with ProcessClient(executor, keeper) as database:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel.errors import ConfigError
-from quorate.runtime.tls import client_context, self_signed_context, server_context
+from quorate.runtime.node_context import NodeContext
+from quorate.runtime.tls import client_context, server_context
 from quorate.runtime.x509 import Certificate, RevocationList, certificates_in, lists_in, parse_certificate
 
 log = logging.getLogger("quorate.tls")
@@ -17,28 +18,6 @@ log = logging.getLogger("quorate.tls")
 # In the order of preference. The etcd port serves only gRPC over h2, and gRPC clients offer nothing else.
 _PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot"], "etcd": ["http/1.1", "h2"]}
 """What each port offers through ALPN."""
-
-
-class NodeContext(ssl.SSLContext):
-    """Begins each connection with the newest context. A context cannot forget an authority, so it is replaced."""
-
-    newest: Callable[[], ssl.SSLContext]
-    # Gets each connection of an event loop after its handshake.
-    on_connection: Callable[[asyncio.Transport], None] | None = None
-
-    def for_own_port(self) -> tuple[ssl.SSLContext, str]:
-        """Return a context with which this client can serve, and the SHA-256 of its new certificate."""
-        context, (own, pin) = NodeContext(ssl.PROTOCOL_TLS_SERVER), self_signed_context()
-        context.newest = lambda: own
-        return context, pin
-
-    def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
-        """Begin a connection of an event loop."""
-        return self.newest().wrap_bio(*args, **options)
-
-    def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:
-        """Begin a connection on a blocking socket."""
-        return self.newest().wrap_socket(*args, **options)
 
 
 def following_context(certificate: str, key: str, authority: str) -> ssl.SSLContext:

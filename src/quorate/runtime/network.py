@@ -9,8 +9,8 @@ from functools import partial
 from typing import cast
 
 from quorate.env import Address, Endpoint, Listener
-from quorate.runtime.certificates import NodeContext
 from quorate.runtime.children import keep_from_children
+from quorate.runtime.node_context import NodeContext
 from quorate.runtime.resolver import Resolver
 
 DATAGRAM_BYTES_MAX = 65_507
