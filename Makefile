@@ -33,9 +33,10 @@ DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim djang
   xxhash
 
 # The same for the group `test` of pyproject.toml, without those above.
-TEST_PACKAGES := anyio asyncpg attrs certifi cffi cryptography djangorestframework dnspython execnet fastapi h2 \
-  hpack httpcore httpx hyperframe hypothesis idna iniconfig numpy openfeature-sdk opentelemetry-api psycopg2-binary \
-  pycparser pynacl pytest pytest-django pytest-xdist pyyaml redis sqlalchemy starlette
+TEST_PACKAGES := anyio asyncpg attrs blinker certifi cffi charset-normalizer click cryptography \
+  djangorestframework dnspython execnet fastapi flask h2 hpack httpcore httpx hyperframe hypothesis idna iniconfig \
+  itsdangerous jinja2 markupsafe numpy openfeature-sdk opentelemetry-api psycopg2-binary pycparser pynacl pytest \
+  pytest-django pytest-xdist pyyaml redis requests sqlalchemy starlette urllib3 werkzeug
 
 # install_locked NAMES: installs Quorate, and only these packages of the lock file.
 define install_locked

@@ -64,6 +64,7 @@ TEST = Tier(
     ),
     left_out=(
         "tests/unit/benchmarks/",
+        "tests/unit/lab/systems/",
         "tests/unit/test_map_reduce.py",
         "tests/unit/test_range_processes.py",
         "tests/unit/test_sql",
