@@ -82,7 +82,7 @@ def list_runs(
 def counts(
     access: Access,
     workflow: Annotated[str | None, typer.Argument(help="Only this workflow.")] = None,
-    reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs written by 08a2ed9.")] = False,
+    reindex: Annotated[bool, typer.Option("--reindex", help="First find all runs written by early 0.2.0.")] = False,
 ) -> None:
     """Print workflow, status and number of runs, separated by tabs."""
     with access.connect_sync() as db, listing("workflow", workflow):
