@@ -331,7 +331,7 @@ def test_asynchronous_engine_has_the_same_types_and_reflection(engines, place, s
 
 def test_hstore_citext_and_materialized_views_work(engines):
     if VERSION < (2, 0, 21):
-        pytest.skip("earlier versions lack CITEXT, or compare it with a parameter as text")
+        pytest.skip("SQLAlchemy 2.0.21")  # earlier versions lack CITEXT, or compare it with a parameter as text
     people = sa.Table("people", sa.MetaData(), Column("mail", pg.CITEXT, unique=True), Column("tags", pg.HSTORE))
     tags = people.c.tags
     terms = [tags, tags["a"], tags.keys(), tags.vals(), tags.matrix(), tags.defined("b"), tags.delete("a")]

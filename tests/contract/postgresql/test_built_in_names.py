@@ -43,7 +43,7 @@ def current_list(server: psycopg.Connection) -> str:
 
 def test_the_list_has_each_form_that_a_stored_function_could_hide(postgresql):
     if postgresql.info.server_version // 10_000 != 15:
-        pytest.skip("the list is that of PostgreSQL 15")
+        pytest.skip("PostgreSQL 15")  # the list is that of this version
     assert set(current_list(postgresql).splitlines()) <= set(LIST.read_text().splitlines())
 
 

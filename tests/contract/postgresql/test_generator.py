@@ -29,7 +29,7 @@ def server(postgresql_url, topic):
 def test_a_script_has_the_answers_of_postgresql_with_and_without_each_index(server, topic):
     """Refusals, errors and empty results agree too easily, so their shares have limits."""
     if not server.knows(TOPICS[topic]):
-        pytest.skip(f"it needs the folder of PostgreSQL {TOPICS[topic].version} or later in NEWER_POSTGRESQL")
+        pytest.skip(f"the folder of PostgreSQL {TOPICS[topic].version} or later in NEWER_POSTGRESQL")
     tally = Tally()
     for seed in range(sized(quick=2, soak=25)):
         if difference := compare(server, generate(topic, seed), tally):
