@@ -33,18 +33,23 @@ TEST = Tier(
         # Races.
         "tests/contract/finder/test_find_races.py::test_a_race_and_a_crash_",
         "tests/contract/races/test_drivers.py::test_a_crash_rolls_back_",
+        "tests/contract/races/test_drivers.py::test_a_deposit_holds_only_",
         # Tasks that commit with the rows of PostgreSQL, their workers, and the cache.
         "tests/contract/tickets/test_alchemy_sessions.py",
         "tests/contract/tickets/test_alchemy_tickets.py",
-        "tests/contract/tickets/test_django_tickets.py::test_the_checks_with_workers_pass_",
+        "tests/contract/tickets/test_django_tickets.py",
         "tests/contract/tickets/faults/test_ticket_faults.py::test_a_producer_and_a_worker_die_",
         "tests/contract/test_django.py::test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone[quorate.django.postgresql]",
-        "tests/contract/test_worker_command.py::test_a_dead_process_is_replaced_",
+        "tests/contract/test_worker_command.py",
+        "tests/sim/services/test_tickets.py",
+        "tests/unit/services/",
         # A real cluster under faults, with a checked history; its backups; and the simulator.
         "tests/contract/test_trial_quorate.py::test_acknowledged_writes_survive_",
         "tests/contract/test_own_backups.py::test_a_delete_is_found_",
         "tests/broken/test_museum.py::test_one_exhibit_",
-        # The embedded tables.
+        "tests/sim/test_problems.py",
+        # The embedded tables, and their port.
+        "tests/contract/port/test_messages.py",
         "tests/unit/test_sql_databases.py",
     ),
     fast=(
@@ -70,21 +75,22 @@ TEST = Tier(
         "tests/unit/test_sql",
     ),
 )
-# What `.ci/run` adds: the rules of the source and the manual, tickets, races, and the last release.
+# What `.ci/run` adds: the rules of the source and the manual, tickets, races, the last release, the demo, and the
+# other fast unit tests.
 CI = Tier(
     whole=(
         "tests/tidy/",
         "tests/unit/docs/",
         "tests/contract/tickets/",
-        "tests/sim/services/test_tickets.py",
         "tests/contract/finder/",
         "tests/contract/races/",
         "tests/sim/prove/",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_surface.py",
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",
+        "tests/contract/test_demo.py",
     ),
-    fast=("tests/releases/",),
+    fast=("tests/releases/", "tests/unit/"),
 )
 _TIERS = {"test": TEST, "ci": CI}
 
