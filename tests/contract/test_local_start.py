@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 WITH_AILMENT = """
 from quorate.doors.http import health
-health._health_problem = lambda info: "the disk is slow"
+health._faults = lambda info: [health.Problem("the disk is slow")]
 """
 
 
