@@ -376,6 +376,7 @@ class Links:
 
     async def close(self) -> None:
         """Close every proxy and connection."""
+        await self._stop_accepting()
         for server in self._servers:
             server.close()
         tasks = list(self._tasks)
@@ -388,6 +389,14 @@ class Links:
         await asyncio.sleep(0)
         for server in self._servers:
             await server.wait_closed()
+
+    async def _stop_accepting(self) -> None:
+        """Accept no further connection, and let those that asyncio has just accepted reach `_accepted`."""
+        for server in self._servers:
+            for listening in server.sockets:
+                asyncio.get_running_loop().remove_reader(listening.fileno())
+        await asyncio.sleep(0)  # asyncio creates their transports, which fails once the server is closed
+        await asyncio.sleep(0)  # and calls `connection_made`
 
 
 class _Accepting(asyncio.Protocol):

@@ -1,15 +1,19 @@
 """Network faults affect only their direction, and can be healed."""
 
 import asyncio
+import contextlib
 import random
+import socket
 import time
 from collections.abc import Awaitable, Callable
 
 import pytest
+import uvloop
 
 from quorate.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.processes.proxy import CUT, Conditions, Direction, Links
+from quorate.runtime import free_address
 
 pytestmark = pytest.mark.real
 
@@ -233,3 +237,21 @@ def test_loss_waits_for_retransmissions_that_double() -> None:
     direction.conditions = Conditions(loss=0.5)
     waits = {round(direction.wait_s(), 1) for _ in range(2_000)}
     assert waits == {0.0, 0.2, 0.6, 1.4, 3.0, 6.2}
+
+
+@pytest.mark.parametrize("step_count", range(6))
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_closing_also_ends_a_connection_that_is_just_being_accepted(new_loop, step_count):
+    async def connect_and_close():
+        links = Links([ONE, TWO], rng=random.Random(1))
+        links.change_all(CUT)  # so the proxy does not dial
+        client = socket.create_connection(await links.route(ONE, TWO, free_address()), timeout=10)
+        for _ in range(step_count):
+            await asyncio.sleep(0)
+        await links.close()
+        return client
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        client = runner.run(connect_and_close())
+        with client, contextlib.suppress(ConnectionResetError):
+            assert client.recv(1) == b""
