@@ -123,7 +123,7 @@ def _right(text: str, count: int) -> str:
 
 
 def _padding(count: int, fill: str) -> str:
-    check_length(count * bool(fill), REPEATED_LENGTH_MAX)
+    check_length(count if fill else 0, REPEATED_LENGTH_MAX)
     return fill and (fill * (count // len(fill) + 1))[:count]
 
 
