@@ -46,7 +46,7 @@ class S3Error:
     """An exception of obstore, taken apart."""
 
     text: str
-    # 0 and "" if there is no response, or it does not say.
+    # Without a response, the status is 0. The code is empty if no response names one.
     status: int
     code: str
 
